@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from lakeshore.base import call_hooks, client_hooks, frame_hooks, hooks, once_hooks, preload_hooks
+    from lakeshore.base import hooks, once_hooks
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.ipython_cell import submit_cell
     from lakeshore.cell_jobs.reuse.call_identity import identify
@@ -41,19 +41,19 @@ if TYPE_CHECKING:
     from lakeshore.worker.once.values import value_of
     from lakeshore.worker.thread import start_worker
 
-    call_hooks.apply_surroundings = applied
-    call_hooks.as_variable = as_variable
-    call_hooks.keeping_generators = kept
-    call_hooks.read_surroundings = read
-    call_hooks.seeded_states = seeded_states
-    call_hooks.starting_from = starting_from
-    client_hooks.client_sender = ClientSender
-    client_hooks.may_have_keys = may_have_keys
-    client_hooks.names_client = names_client
-    client_hooks.opened_files = opened_files
-    client_hooks.using_clients = using
-    client_hooks.without_keys = without_keys
-    frame_hooks.packed_frames = packed_frames
+    hooks.apply_surroundings = applied
+    hooks.as_variable = as_variable
+    hooks.keeping_generators = kept
+    hooks.read_surroundings = read
+    hooks.seeded_states = seeded_states
+    hooks.starting_from = starting_from
+    hooks.client_sender = ClientSender
+    hooks.may_have_keys = may_have_keys
+    hooks.names_client = names_client
+    hooks.opened_files = opened_files
+    hooks.using_clients = using
+    hooks.without_keys = without_keys
+    hooks.packed_frames = packed_frames
     hooks.before_reading_key = before_reading
     hooks.before_writing_key = before_writing
     hooks.bring_back_files = bring_back_all
@@ -77,7 +77,7 @@ if TYPE_CHECKING:
     hooks.start_worker = start_worker
     hooks.submit_ipython_cell = submit_cell
     once_hooks.value_of = value_of
-    preload_hooks.comes_first = comes_first
-    preload_hooks.draws_numbers = draws_numbers
-    preload_hooks.libraries = libraries
-    preload_hooks.variables_for = changes_for
+    hooks.comes_first = comes_first
+    hooks.draws_numbers = draws_numbers
+    hooks.preloadable_libraries = libraries
+    hooks.variables_for = changes_for

@@ -11,11 +11,11 @@ from functools import cache
 from pathlib import Path, PurePath
 from typing import Final, TypeVar
 
-from lakeshore.base.ca_file import CA_FILE, ca_file
 from lakeshore.base.text import parse_duration, parse_size, parse_switch, unquote
 
 T = TypeVar("T")
 
+CA_FILE: Final = "LAKESHORE_CA_FILE"
 MAX_BYTES: Final = 900_000_000
 """The maximum size of an envelope, result or frame, in bytes. It is just below SQLite's limit for a value."""
 _CACHE_BYTES: Final = 20 * 1024**3
@@ -361,3 +361,12 @@ def read() -> Settings:
         allow_network_fs=_parsed("LAKESHORE_ALLOW_NETWORK_FS", parse_switch, False),
         insecure=_parsed("LAKESHORE_INSECURE", parse_switch, False),
     )
+
+
+def ca_file() -> Path | None:
+    """Return LAKESHORE_CA_FILE as an absolute path, or None if it is unset."""
+    text = unquote(os.environ.get(CA_FILE, ""))
+    if not text:
+        return None
+    expanded = os.path.expanduser(os.path.expandvars(text))  # noqa: PTH111 - pathlib raises for an unknown user
+    return Path(expanded).absolute()

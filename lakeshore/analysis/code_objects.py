@@ -70,3 +70,8 @@ def is_same_code(a: Any, b: Any) -> bool:
     if isinstance(a, (int, frozenset)):  # a long integer has no `repr`, and that of a set has no fixed order
         return bool(a == b)
     return repr(a) == repr(b)  # because 0.0 == -0.0
+
+
+def is_top_level(code: CodeType) -> bool:
+    """Return whether code is that of a module or a cell. Colab's IPython 7.34 changes a cell's `co_name`."""
+    return code.co_qualname == "<module>"

@@ -12,7 +12,7 @@ from typing import Any, Final
 from lakeshore.analysis import lazy_imports, parts
 from lakeshore.analysis.bytecode import globals_read
 from lakeshore.analysis.modules import is_own, is_users_definition, namespace_of
-from lakeshore.analysis.new_builtins import FROZEN_DICT
+from lakeshore.analysis.primitives import FROZEN_DICT
 from lakeshore.analysis.search import DEFINITIONS, Search
 
 _MOST_OBJECTS: Final = 70_000

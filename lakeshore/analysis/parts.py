@@ -10,7 +10,7 @@ from itertools import islice, repeat
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, MethodType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.new_builtins import FROZEN_DICT
+from lakeshore.analysis.primitives import FROZEN_DICT
 from lakeshore.base.integrations.features import Feature
 
 CACHED_FUNCTION: Final = type(functools.cache(len))

@@ -6,7 +6,7 @@ They let a queue start a worker, or a stream display itself in a notebook, witho
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Protocol
@@ -71,3 +71,34 @@ show_stream: Callable[[Any], object] = _lazy("notebook.panels.live_panel", "show
 show_worker: _ShowWorker = _lazy("notebook.kernel_workers", "show_worker")
 start_worker: _StartWorker = _lazy("worker.thread", "start_worker")
 submit_ipython_cell: _SubmitCell = _lazy("cell_jobs.ipython_cell", "submit_cell")
+
+# What a call gets and returns.
+apply_surroundings: Callable[[Any, Callable[[str], object], bool, bool], AbstractContextManager[Any]]
+apply_surroundings = _lazy("cells.call_settings.job", "applied")
+read_surroundings: Callable[[Any, Any, dict[Any, Any], Callable[[], Iterable[str]], Collection[str]], Any]
+read_surroundings = _lazy("cells.call_settings.sender", "read")
+keeping_generators: Callable[[], AbstractContextManager[None]] = _lazy("cells.generators", "kept")
+seeded_states: Callable[[], dict[str, Any]] = _lazy("cells.call_settings.rank_seeds", "seeded_states")
+starting_from: Callable[[dict[str, Any], bool], AbstractContextManager[None]]
+starting_from = _lazy("cells.call_settings.rank_seeds", "starting_from")
+as_variable: Callable[[object, Callable[[type], Any]], object] = _lazy("cells.call_values", "as_variable")
+
+# The clients of a call.
+client_sender: Callable[[Any, Iterable[Any]], Any] = _lazy("cells.clients.of_calls.sending", "ClientSender")
+may_have_keys: Callable[[Iterable[type]], bool] = _lazy("cells.clients.of_calls.sending", "may_have_keys")
+names_client: Callable[[bytes], bool] = _lazy("cells.clients.of_calls.sending", "names_client")
+opened_files: Callable[[Iterable[Any]], list[Path]] = _lazy("cells.clients.of_calls.files", "opened_files")
+using_clients: Callable[[Mapping[str, Any], Callable[[str], object], bool], AbstractContextManager[None]]
+using_clients = _lazy("cells.clients.of_calls.job", "using")
+without_keys: Callable[[Any], Any] = _lazy("cells.clients.of_calls.sending", "without_keys")
+
+# The frames of a job's error.
+packed_frames: Callable[[BaseException], bytes | None] = _lazy("cells.frames", "packed_frames")
+
+# Preloading libraries.
+comes_first: Callable[[str], bool] = _lazy("integrations.preloadable", "comes_first")
+draws_numbers: Callable[[str], bool] = _lazy("integrations.preloadable", "draws_numbers")
+preloadable_libraries: Callable[[], Mapping[str, Collection[str]]]
+preloadable_libraries = _lazy("integrations.preloadable", "libraries")
+variables_for: Callable[[bytes, str | None, bool], Mapping[str, str | None]]
+variables_for = _lazy("cells.call_settings.variables", "changes_for")

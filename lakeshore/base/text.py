@@ -9,7 +9,7 @@ import math
 import re
 import time
 import warnings
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 _DURATION_UNITS: Final = {
@@ -383,3 +383,11 @@ def some(names: list[str], most: int = 3) -> str:
     """Format the first few of a list of names, and the number of the others."""
     shown = ", ".join(names[:most])
     return shown if len(names) <= most else f"{shown} and {len(names) - most:,} more"
+
+
+def shared_length(*sequences: Sequence[object]) -> int:
+    """Return the number of items with which all sequences start. Python 3.15 deprecates `commonprefix`."""
+    for position, items in enumerate(zip(*sequences, strict=False)):
+        if items.count(items[0]) < len(items):
+            return position
+    return min(map(len, sequences), default=0)

@@ -133,7 +133,7 @@ def load_files(plane: Plane, id: str, check_trust: Callable[[], None], *, is_wan
 
 def _bring_back_later_rows(stored: Stored) -> Iterator[str]:
     """Get the last versions of the files to which a sweep's job has appended. Its own lack the later rows."""
-    names = getattr(stored, "appended", ())  # pip may have replaced the files of an older process
+    names = stored.appended
     members = Members.of(_envelope_if_from_here(stored)) if names else None
     if members is None:
         return

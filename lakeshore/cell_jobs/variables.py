@@ -111,7 +111,7 @@ def _load_variables(
     if loaded.snapshot is not None or jobs.is_detached(id):
         jobs.note_loaded(id, {name: input_digest(value, namespace) for name, value in loaded.values.items()})
     lines = [line, *loaded.notes]
-    if left := getattr(loaded, "left_globals", None):  # after an upgrade, its class may be older
+    if left := loaded.left_globals:
         lines.append(
             f"the job also has its own copy of the notebook's {listed(left)}. To load a copy, name it: "
             f"%lakeshore load {shorten_ids(id)} {left[0]} --now"

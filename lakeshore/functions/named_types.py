@@ -15,7 +15,7 @@ from cloudpickle import cloudpickle as engine
 
 from lakeshore.analysis import intrinsics
 from lakeshore.analysis.modules import is_own, names_installed_module, namespace_of
-from lakeshore.analysis.new_builtins import SENTINEL
+from lakeshore.analysis.primitives import SENTINEL
 from lakeshore.functions import deferred
 from lakeshore.functions.self_checks import SelfCheck
 

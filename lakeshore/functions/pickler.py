@@ -65,8 +65,6 @@ SOURCE_BYTES = 256 * 1024
 _BUNDLED_BYTES = 2048
 """Arrays below this size stay inside the pickle."""
 _SUBMODULES = "_cloudpickle_submodules"
-_NEWER = ("lakeshore.base", "lakeshore.cell_jobs", "lakeshore.magics", "lakeshore.outputs")
-"""Our private packages that earlier releases lack."""
 
 _PLAIN_MODULES = frozenset((
     "builtins", "types", "functools", "collections", "datetime", "decimal", "fractions", "pathlib", "re",
@@ -450,8 +448,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             space = self._defer(vars, (library,))
         reduced = engine._make_function, (code, space, *others), (state, slots)
         self.functions.append(func)
-        # Workers of other releases have other modules. See `_import_listed`.
-        slots[_SUBMODULES] = [each for each in slots[_SUBMODULES] if not each.__name__.startswith(_NEWER)]
         taken = slots["__globals__"]
         for name, value in extra_globals(func).items():
             taken.setdefault(name, value)

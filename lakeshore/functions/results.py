@@ -17,8 +17,8 @@ from itertools import islice
 from types import FunctionType
 from typing import Any, Final
 
-from lakeshore.analysis.new_builtins import SENTINEL
-from lakeshore.base import call_hooks, panics
+from lakeshore.analysis.primitives import SENTINEL
+from lakeshore.base import hooks, panics
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.errors import PackError
@@ -125,7 +125,7 @@ def pickled(value: object, splits: Callable[[], bool] | None = None) -> Pickled:
     else:
         return Pickled(*described(value), data, numbers_in(value), tuple(buffers))
     with contextlib.suppress(Exception):  # the first error explains more
-        if readers.loads_variables.get() and (whole := call_hooks.as_variable(value, pickler.reduce_named)):
+        if readers.loads_variables.get() and (whole := hooks.as_variable(value, pickler.reduce_named)):
             file = SmallFile()
             _, data, buffers = _ResultPickler(file, "", splits=splits).apart(whole, file)
             return Pickled(*described(value), data, numbers_in(value), tuple(buffers))

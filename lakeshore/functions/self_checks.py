@@ -22,7 +22,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
-import importlib
 import os
 import select
 import signal
@@ -35,9 +34,6 @@ from lakeshore import settings
 from lakeshore.base import own_code, own_copy
 from lakeshore.base.file_version import FileVersion
 from lakeshore.base.patching import report_once
-
-if not hasattr(settings, "uses_internals"):  # a running process of release 0.3 has had its files upgraded
-    importlib.reload(settings)
 
 _TIMEOUT_SECONDS: Final = 60
 _PASSED: Final = "passed"

@@ -14,7 +14,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Unpack, cast
 from weakref import WeakKeyDictionary
 
-from lakeshore.base import call_hooks, client_hooks
+from lakeshore.base import hooks
 from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import PackError, TransportError
@@ -510,8 +510,8 @@ class Thunk:
             shown_args = [shown(value) for value in self.args]
             shown_kwargs = {name: shown(value) for name, value in self.kwargs.items()}
             if "clients" in described and described["clients"]["has_keys"]:
-                shown_args = [client_hooks.without_keys(value) for value in shown_args]
-                shown_kwargs = {name: client_hooks.without_keys(each) for name, each in shown_kwargs.items()}
+                shown_args = [hooks.without_keys(value) for value in shown_args]
+                shown_kwargs = {name: hooks.without_keys(each) for name, each in shown_kwargs.items()}
             cfg["shown"] = [pack(shown_args), pack(shown_kwargs)]
         elif known:
             described, code, setup, parts = known[0]
@@ -540,7 +540,7 @@ class Thunk:
             if described["kind"] != "ref":  # otherwise each rank imports the module
                 fixed_ranks.check_function(fn)
             described = on_ranks(described, self.options.ranks)
-            states = call_hooks.seeded_states()
+            states = hooks.seeded_states()
             if states and described["rank_kind"] != "ref" and fixed_ranks.is_seeded_by_rank(fn):
                 warn_user(
                     "the seed depends on RANK, but it was set before the ranks exist, so they start without "
@@ -620,7 +620,7 @@ class Thunk:
             batch[key] = CallFiles(Path(folder), self.fn, plane, warn_user)
         files: CallFiles = batch[key]
         arguments = self._arguments()
-        opened = client_hooks.opened_files([self.fn, *arguments]) if has_clients else []
+        opened = hooks.opened_files([self.fn, *arguments]) if has_clients else []
         return files.options([*arguments, *opened], split)
 
     def _needs_beyond(self, of_function: Needs | None) -> Needs | None:

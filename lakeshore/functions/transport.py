@@ -23,7 +23,7 @@ import cloudpickle
 
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_users_module
-from lakeshore.base import client_hooks
+from lakeshore.base import hooks
 from lakeshore.base.patching import Assigned
 from lakeshore.base.text import nearest
 from lakeshore.base.text import size as shown_size
@@ -187,7 +187,7 @@ def describe(
 
 def _warn_of_left_parts(pickler: Pickler, split: Split | None) -> None:
     """Name the parts that the pickle of a call lacks, once for each batch."""
-    labels = frozenset(getattr(pickler, "left_behind", ()))  # after an upgrade, its class may be older
+    labels = frozenset(pickler.left_behind)
     if not labels:
         return
     from lakeshore.queues.differences import EnvironmentWarning  # a worker does not need it
@@ -222,7 +222,7 @@ def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, 
 def _changes_client(reference: Mapping[str, Any]) -> bool:
     """Return whether the changes to a module may have a client's credential. Only a pickle can hide that."""
     changes = reference["needs"].fields.get("changes") if "needs" in reference else None
-    return changes is not None and _is_of_notebook() and client_hooks.names_client(changes)
+    return changes is not None and _is_of_notebook() and hooks.names_client(changes)
 
 
 class _Pickled(NamedTuple):
@@ -281,7 +281,7 @@ class _Call(NamedTuple):
         # has the notebook's clients, so it is still better than an import.
         attempts = itertools.product((False, True) if may_have_clients else (False,), MANNERS)
         failures: dict[bool, CaptureError] = {}
-        for has_reducers, manner in sorted(attempts, key=lambda each: _imports_modules(each[1])):
+        for has_reducers, manner in sorted(attempts, key=lambda each: each[1].imports_modules):
             options: dict[str, Any] = {"strings": strings, "manner": manner}
             try:
                 if has_reducers:
@@ -299,12 +299,12 @@ class _Call(NamedTuple):
         if self.split is not None and self.split in _with_keys:
             return True  # the pickler does not look into the containers that an earlier call has pickled
         classes = [rules.kind for rules in pickler._accepted.values()]
-        return bool(classes) and client_hooks.may_have_keys(classes)
+        return bool(classes) and hooks.may_have_keys(classes)
 
     def _with_clients(self, kind: type[Pickler], options: dict[str, Any], *, has_reducers: bool) -> _Pickled:
         """Pickle the call without the credentials of its clients."""
-        sender = client_hooks.client_sender(self.plane, capture.captured(self.body, self.args, self.kwargs))
-        copies_modules = not _imports_modules(options["manner"])
+        sender = hooks.client_sender(self.plane, capture.captured(self.body, self.args, self.kwargs))
+        copies_modules = not options["manner"].imports_modules
         make = sender.pickler(kind, has_reducers=has_reducers, copies_modules=copies_modules)
         pickled = self._dumped(functools.partial(make, **options))
         if sender.finds_keys(pickled.pickler):
@@ -345,10 +345,6 @@ class _Call(NamedTuple):
         if self.limit is not None and size > self.limit:
             _check_size(self.body, self.args, self.kwargs, size, self.limit)
         return pickled
-
-
-def _imports_modules(manner: object) -> bool:
-    return getattr(manner, "imports_modules", False)  # after an upgrade, its class may be older
 
 
 def _alike(pickler: Pickler) -> Callable[..., Pickler]:

@@ -1,7 +1,4 @@
-"""Which libraries an idle worker may import before it has a job. See `lakeshore.worker.preloading`.
-
-These facts are not in `Integration`, because a process that was started before an upgrade lacks new fields.
-"""
+"""Which libraries an idle worker may import before it has a job. See `lakeshore.worker.preloading`."""
 
 from __future__ import annotations
 

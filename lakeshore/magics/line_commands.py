@@ -87,9 +87,8 @@ class LineCommands:
 
         plane, ids = find_sweep(self.shell, options.ref, names)
         is_hosted = host_of(plane).placement() is not None
-        # A parser from before an upgrade lacks the flag. In a notebook that runs as a job, nobody would read
-        # the note that a version is not the final one.
-        waits = vars(options).get("wait") or settings.running_notebook() is not None
+        # In a notebook that runs as a job, nobody would read the note that a version is not the final one.
+        waits = options.wait or settings.running_notebook() is not None
         with job_refs.interruptible(plane, ids):
             if is_hosted and any(row and row["state"] not in TERMINAL for row in map(plane.get, ids)):
                 say(["waiting for the job, because a host returns its files only when it has ended"])
@@ -144,7 +143,7 @@ class LineCommands:
         search = {name: getattr(options, name) for name in ("before", "tags", "name", "since", "until")}
         search["args"] = {name: job_refs.evaluate(name, text, names) for name, text in options.arg}
         search = {name: value for name, value in search.items() if value}
-        search |= of_owner(vars(options).get("owner"))  # a parser from before an upgrade lacks the flag
+        search |= of_owner(options.owner)
         if options.before:
             search["before"] = full_id(plane, options.before)
         found = rows_of(plane, options.queue, state=options.state, limit=options.limit, **search)

@@ -16,7 +16,7 @@ import time
 import weakref
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Any, ClassVar
+from typing import Any
 
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import poll_until
@@ -83,9 +83,6 @@ class Options:
     gpus_per_worker: int | None = None
     exclusive: bool = False
     fair: bool = False
-
-    _fields: ClassVar = ("threads", "process", "detach", "root", "allow_pickled")
-    """The options that the magic of 0.5.0 reads here, if pip has replaced the files of its kernel."""
 
     def __post_init__(self) -> None:
         if self.workers is not None and self.threads > 1:

@@ -62,7 +62,7 @@ def delete(shell: Any, options: argparse.Namespace, plane: Plane, ids: list[str]
 def prune(shell: Any, options: argparse.Namespace, plane: Plane) -> Count:
     """Carry out ``%lakeshore prune``."""
     _update_holds(plane)
-    if getattr(options, "files", False):  # the parser of a kernel from before an upgrade lacks the flag
+    if options.files:
         return _prune_files(shell, options, plane)
     if options.superseded:
         if options.older_than is not None or options.state:

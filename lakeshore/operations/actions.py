@@ -191,8 +191,8 @@ def run_schedule(plane: Plane, name: str) -> str | None:
         return None
     id = new_id()
     remote = capabilities(plane).remote
-    # A job that a client submits belongs to that client. A `Schedule` from before an upgrade has no owner.
-    if remote is not None and getattr(schedule, "owner", None) != user_of(plane):
+    # A job that a client submits belongs to that client.
+    if remote is not None and schedule.owner != user_of(plane):
         return id if remote.run_schedule(name, id) else None
     return plane.submit_many(schedule.queue, submissions_for(schedule, id))[0]
 

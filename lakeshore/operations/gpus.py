@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.gpu_reports import USABLE, Condition, GpuReport
 from lakeshore.base.text import plural
-from lakeshore.inventory import Inventory
 from lakeshore.operations.mismatch import described_workers
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.requirements import Requirements
@@ -92,8 +91,6 @@ def _merged(host: str, sightings: Sequence[_Sighting]) -> GpuState:
 
 def gpu_wait(plane: Plane, row: Mapping[str, Any]) -> str | None:
     """Describe the GPUs that a queued job cannot get, or that a claimed job waits for. Else return None."""
-    if not hasattr(Inventory, "gpu_reports"):  # pip has replaced the files of an older process
-        return None
     workers = described_workers(plane, row["queue"])
     if row["state"] == State.RUNNING:
         own = next((worker for worker in workers if worker.worker_id == row["worker_id"]), None)

@@ -55,7 +55,7 @@ def inventory_cells(inventory: Inventory | None) -> dict[str, Any]:
 
 def _gpus_cell(inventory: Inventory) -> int | str:
     """Count a worker's GPUs, and mark the faulty ones. An exclusive worker's `gpus` are the whole pool."""
-    reports = getattr(inventory, "gpu_reports", ())  # pip may have replaced the files of an older process
+    reports = inventory.gpu_reports
     faults = [f"GPU {each.number} {each.condition}" for each in reports if each.condition in _FAULTS]
     count = len(reports or inventory.gpus)
     return f"{count} ({', '.join(faults)})" if faults else count

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.prefixes import shared_length
+from lakeshore.base.text import shared_length
 
 _KEY: Final = "rewind"
 

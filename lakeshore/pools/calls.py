@@ -18,7 +18,6 @@ from lakeshore.functions.thunk import Thunk
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.pools import mapped
-from lakeshore.shipping.job_imports import describe_caller
 from lakeshore.wire import Envelope
 
 
@@ -61,7 +60,7 @@ class PooledCall(Thunk):
         if self._pool not in known:
             is_trusted = plane is not None and plane.trusted
             is_elsewhere = envelope.cfg.get("origin", {}).get("machine", "") is None
-            caller = None if is_elsewhere else describe_caller(self._pool)
+            caller = None if is_elsewhere else {"pool": self._pool}
             known[self._pool] = (
                 {"loads_pickles": is_trusted, "caller": caller},
                 {"folder": working_folder(), "machine": machine_id()},

@@ -9,18 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import FunctionType
-from typing import Any, Final
+from typing import Any
 
 from lakeshore.planes.contract import Plane
 from lakeshore.shipping import standby
 from lakeshore.shipping.hidden import not_sent
 from lakeshore.shipping.manifest import HIDDEN, FileOptions, Manifest
 from lakeshore.shipping.shipment import Shipment
-from lakeshore.shipping.standby_limits import StandbyLimits, limits_of_calls
+from lakeshore.shipping.standby_limits import limits_of_calls
 from lakeshore.wire.content import Split
-
-_KNOWS_OWN_WORKERS: Final = hasattr(Shipment, "own_workers_option") and hasattr(StandbyLimits, "own_workers")
-"""False if pip has replaced the files of an older process."""
 
 
 class CallFiles:
@@ -44,7 +41,7 @@ class CallFiles:
     def options(self, arguments: Iterable[Any], split: Split | None) -> FileOptions:
         """Return the options of one call. A call that needs nothing has none, and costs a worker nothing."""
         more = self._shipment.continued(arguments)
-        options = self._shipment.own_workers_option() if _KNOWS_OWN_WORKERS else FileOptions()
+        options = self._shipment.own_workers_option()
         if more is None and self._shipment.manifest.is_empty:
             return options
         options |= FileOptions(files=self._shipment.option(split), is_call=True)

@@ -18,8 +18,7 @@ from pathlib import Path, PurePath
 from typing import Final
 
 from lakeshore.base.file_names import folded, ignores_case
-from lakeshore.base.prefixes import shared_length
-from lakeshore.base.text import some
+from lakeshore.base.text import shared_length, some
 from lakeshore.shipping.exclusions import Exclusions
 
 INCLUDE_FILE: Final = ".lakeshoreinclude"

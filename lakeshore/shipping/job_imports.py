@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import linecache
-import os
 import sys
 from collections.abc import Container, Hashable, Iterator, Mapping, Sequence
 from importlib.abc import SourceLoader
@@ -17,12 +16,10 @@ from importlib.machinery import FileFinder, ModuleSpec, SourceFileLoader
 from importlib.readers import FileReader
 from pathlib import Path
 from types import CodeType, ModuleType
-from typing import Any, Final, TypedDict
+from typing import Any, Final
 
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_own_source
-from lakeshore.planes.paths import has_files_of
-from lakeshore.planes.place import machine_id
 from lakeshore.shipping.manifest import SentModule, modules_in
 from lakeshore.shipping.moved_values import moved_code, moved_file
 
@@ -224,31 +221,3 @@ def _sent_first(modules: Mapping[str, SentModule], owner: Hashable) -> Iterator[
             sys.modules[name] = module
             if _kept.get(name) == owner:  # the loaded module is no longer the owner's
                 _kept.pop(name, None)
-
-
-class Caller(TypedDict):
-    """The process that submits the calls of an executor or a joblib backend, which `pool` identifies."""
-
-    pool: str
-    machine: str
-    pid: int
-    path: list[bytes]
-
-
-def describe_caller(pool: str) -> Caller:
-    """Describe this process for the workers of earlier releases."""
-    path = [entry for entry in sys.path if type(entry) is str and not entry.startswith(_INTERPRETER)]
-    with contextlib.suppress(OSError):  # the working directory was deleted
-        path = [os.path.abspath(entry) for entry in path]  # noqa: PTH100 - several times as fast
-    return Caller(pool=pool, machine=machine_id(), pid=os.getpid(), path=list(map(os.fsencode, path)))
-
-
-def importing_like(caller: Caller | None) -> contextlib.AbstractContextManager[None]:
-    """Return the context in which a job imports like its caller, if that is another process nearby.
-
-    Only a worker of 0.4.0 calls this, if it is still running after an upgrade and imports this module late.
-    """
-    is_this_process = caller is not None and (caller["machine"], caller["pid"]) == (machine_id(), os.getpid())
-    if caller is None or is_this_process or not has_files_of(caller["machine"]):
-        return contextlib.nullcontext()
-    return importing(list(map(os.fsdecode, caller["path"])), {}, owner=caller["pool"])

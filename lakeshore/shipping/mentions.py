@@ -15,9 +15,9 @@ from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.imports import likely_imports
 from lakeshore.analysis.literals import MOST_FIELDS, literals_of
 from lakeshore.analysis.modules import Location
-from lakeshore.analysis.new_builtins import FROZEN_DICT
 from lakeshore.analysis.object_graph import MOST_ITEMS, is_text, reachable, users_parts
 from lakeshore.analysis.parts import CONTAINERS, first_items
+from lakeshore.analysis.primitives import FROZEN_DICT
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.shipping.written_paths import Strings
 

@@ -141,8 +141,8 @@ class Shipment:
         search = PathSearch(folder, self._hidden, self._limits.n_files)
         self._chooser = FileChooser(search, self._wanted, history, self._is_notebook, self._is_uploaded)
         self._links: LinkChooser | None = None
-        accounts = getattr(standby, "accounts", None)  # pip may have replaced the files of an older process
-        if accounts is not None and hasattr(Manifest, "in_place") and sys.platform == "linux":
+        accounts = None if standby is None else standby.accounts
+        if accounts is not None and sys.platform == "linux":
             self._links = LinkChooser(folder, self._hidden, accounts, Returned(folder).results)
         self._earlier = Manifest()  # what the job gets from the shipment that this one continues
         mentions = Mentions(folder, has_packages=standby is None, is_separate=self._is_notebook)

@@ -20,7 +20,7 @@ _PIECE_BYTES: Final = 1 << 20
 
 
 @functools.cache
-def _reports_path() -> Path:
+def reports_path() -> Path:
     """Return where this process's children report. It stays the same, since a pool may serve many cells."""
     folder = posix.private_folder("reports")
     for left in folder.iterdir():  # by jobs that were killed
@@ -40,7 +40,7 @@ class Children:
     """The reports during one cell."""
 
     def __init__(self) -> None:
-        self._path = _reports_path()
+        self._path = reports_path()
         self._path.unlink(missing_ok=True)
         self._file = os.open(self._path, os.O_RDONLY | os.O_CREAT, 0o600)
         self._unfinished = b""
@@ -60,7 +60,7 @@ class Children:
             self._unfinished = b"\0".join(fields[n_complete:])
             texts = map(os.fsdecode, fields[:n_complete])
             for kind, subject in zip(texts, texts, strict=True):
-                yield from _accesses_in(kind, subject)
+                yield from accesses_in(kind, subject)
 
     def close(self) -> None:
         """Stop the reports, and restore the environment."""
@@ -73,7 +73,8 @@ class Children:
                 os.unsetenv(name)
 
 
-def _accesses_in(kind: str, subject: str) -> Iterator[tuple[str, str]]:
+def accesses_in(kind: str, subject: str) -> Iterator[tuple[str, str]]:
+    """Yield the accesses in one report. That of `open` has its flags as the kind."""
     if not kind.isdigit():
         yield kind, subject
         return

@@ -1,4 +1,4 @@
-"""Patch the functions that open a file, or start or await a program, without raising an audit event."""
+"""Patch the functions that open or complete a file, or start or await a program, without an audit event."""
 
 from __future__ import annotations
 
@@ -101,3 +101,44 @@ def reporting() -> Iterator[None]:
             _blocks.discard(block)
             if not _blocks:
                 _patches.close()
+
+
+_FINISHERS: Final = Feature[Patch]("tracking")
+_listeners: list[Callable[[str], object]] = []
+
+
+def add_finisher(target: str, finishes: Callable[..., Any]) -> None:
+    """Declare a library's ``"module:function"`` or ``"module:Class.method"`` that completes a file.
+
+    `finishes` has the same parameters, and returns the path.
+    """
+    module_name, _, qualname = target.partition(":")
+    *owners, name = qualname.split(".")
+
+    def replace(original: Any) -> Any:
+        @functools.wraps(original)
+        def replacement(*args: Any, **kwargs: Any) -> Any:
+            result = original(*args, **kwargs)
+            with contextlib.suppress(TypeError, AttributeError):  # it was given a buffer
+                path = os.fsdecode(finishes(*args, **kwargs))
+                for listener in _listeners:
+                    listener(path)
+            return result
+
+        return replacement
+
+    def patch(patches: Patches, module: ModuleType) -> None:
+        patches.add(lambda: functools.reduce(getattr, owners, module), name, replace)
+
+    _FINISHERS.add(module_name, patch, Needs("undo the files that a submitted call has written", [target]))
+
+
+@contextlib.contextmanager
+def reporting_completions(listener: Callable[[str], object]) -> Iterator[None]:
+    """Call `listener` with the path of each such file that is completed during the block."""
+    _listeners.append(listener)
+    try:
+        with patched(_FINISHERS):
+            yield
+    finally:
+        _listeners.remove(listener)

@@ -462,7 +462,6 @@ class ChildMain:
         self._release: Callable[[], object] | None = None  # drops the notebook's objects
         self._free_deleted: Callable[[bytes], object] | None = None
         self._is_unusable = False
-        self._is_replaceable = False
         self._kernel: str | None = None  # `kernel_of` the calls so far
         self._owner: str | None = None  # of the jobs so far
         self._collector = Collector()
@@ -573,7 +572,6 @@ class ChildMain:
 
     def _take_rules(self, root: str, gates: dict[str, Any], registry: dict[str, Any], holder: str) -> None:
         self._holder = holder
-        self._is_replaceable = gates.pop("is_replaceable", False)  # not by a worker from before an upgrade
         gates["allow_modules"] = tuple(gates["allow_modules"])
         if gates["remote"] is not None:
             from lakeshore.worker.remote import RemoteFiles  # only needed with a control plane
@@ -643,14 +641,12 @@ class ChildMain:
             and (wanted := in_child.take_plan()) is not None
         ):
             reports.end("plan", wanted)
-        if not isinstance(outcome, Done) and outcome.post_mortem is not None:
-            reports.end("post_mortem", outcome.post_mortem)  # apart, for a worker from before an upgrade
         if isinstance(outcome, Done):
             reports.end("done", outcome.result, outcome.frames)
         elif isinstance(outcome, Failed):
-            reports.end("failed", *astuple(outcome)[:-1])
+            reports.end("failed", *astuple(outcome))
         else:
-            reports.end("stopped", outcome.reason, outcome.traceback, outcome.frames)
+            reports.end("stopped", *astuple(outcome))
         self._state.put_back()
         if "process" not in job.cfg:  # the objects of a cell are kept for the next
             self._collector.after_job(time.process_time() - began, has_copies=has_copies(job))
@@ -667,7 +663,7 @@ class ChildMain:
         self, job: wire.Envelope, claimed: Claimed, reports: Reports, cancel: CancelScope
     ) -> Outcome:
         """Run a job, unless this process has the settings and the random state of another submitter."""
-        may_move = self._is_replaceable and self._kernel is not None
+        may_move = self._kernel is not None
         if job.fn.get("kind") != NOTICE:
             kernel = kernel_of(job) if self._rules.allow_pickled else ""
             if may_move and (kernel != self._kernel or claimed.owner != self._owner):
@@ -747,7 +743,7 @@ def _flush_streams() -> None:
             continue
 
 
-def _die_with_parent(parent: int, hang_up: int | None) -> None:
+def _die_with_parent(parent: int, hang_up: int) -> None:
     """Make this process exit when the parent dies, which closes the pipe `hang_up`.
 
     On Linux the kernel also enforces this, even if a job holds the GIL.
@@ -758,8 +754,7 @@ def _die_with_parent(parent: int, hang_up: int | None) -> None:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)
-    if hang_up is not None:
-        os_process.kill_on_hang_up(hang_up, os.getpid())
+    os_process.kill_on_hang_up(hang_up, os.getpid())
 
 
 def _take_stdin() -> int:
@@ -771,11 +766,8 @@ def _take_stdin() -> int:
     return life
 
 
-def main(descriptor: int, grants: int, parent: int, hang_up: int | None = None, *stack_pipes: int) -> None:
-    """Run jobs from the socket `descriptor` until the parent closes it.
-
-    A worker that was started before an upgrade may pass no `hang_up`, and no pipes for `stack_probes`.
-    """
+def main(descriptor: int, grants: int, parent: int, hang_up: int, *stack_pipes: int) -> None:
+    """Run jobs from the socket `descriptor` until the parent closes it."""
     os.set_inheritable(descriptor, False)
     os.set_inheritable(grants, False)
     _die_with_parent(parent, hang_up)
@@ -784,8 +776,7 @@ def main(descriptor: int, grants: int, parent: int, hang_up: int | None = None, 
     os_process.end_by_default()
     os_process.reuse_memory()
     os_process.print_stack_on_crash()
-    if stack_pipes:
-        stack_probes.answer_on(*stack_pipes)
+    stack_probes.answer_on(*stack_pipes)
     patches.install_permanently()
     gc.freeze()  # everything loaded so far is permanent, so collections can skip it, even at exit
     sock = socket.socket(fileno=descriptor)

@@ -8,10 +8,12 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
+from lakeshore.analysis.primitives import PLAIN_TYPES
 from lakeshore.base import panics
 from lakeshore.base.integrations.features import Feature
 from lakeshore.errors import WireError
@@ -22,6 +24,11 @@ DISPLAY_LIMIT: Final = 32 * 1024 * 1024
 IMAGE_LIMIT: Final = 1024 * 1024
 """The maximum size of a display's PNG or JPEG image in base64, and of its plain text."""
 
+_FORMS: Final = ("png", "jpeg", "svg", "html", "markdown", "latex", "json", "javascript", "pdf", "mimebundle")
+_METHODS: Final = frozenset({"_ipython_display_", *(f"_repr_{form}_" for form in _FORMS)})
+"""See https://ipython.readthedocs.io/en/stable/config/integrating.html."""
+_MOST_ITEMS: Final = 64
+"""The number of items of a yielded dict that are examined."""
 _REPRS: Final = (
     ("image/png", "_repr_png_"),
     ("image/jpeg", "_repr_jpeg_"),
@@ -205,3 +212,31 @@ def _add_reprs(obj: object, found: Formatted) -> None:
 def _with_metadata(returned: Any) -> tuple[Any, Any]:
     """Split what a ``_repr_*_`` method has returned into its data and its metadata, which may be None."""
     return returned if isinstance(returned, tuple) else (returned, None)
+
+
+def is_rich(obj: object) -> bool:
+    """Return whether an object may have a form other than plain text. Workers and panels share this rule."""
+    kind = type(obj)
+    if kind in PLAIN_TYPES:
+        return False
+    has_method = any(not vars(base).keys().isdisjoint(_METHODS) for base in kind.__mro__)
+    return has_method or PLOTTING.for_class(kind) is not None
+
+
+def rich_items(value: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the rich ones among the first items of a dict with their keys, or a rich value with ``""``."""
+    if not isinstance(value, dict):
+        if is_rich(value):
+            yield "", value
+        return
+    for key, item in islice(value.items(), _MOST_ITEMS):
+        if is_rich(item):
+            yield str(key), item
+
+
+def step_caption(value: Any) -> str:
+    """Return a caption such as ``"epoch 3"`` for the rich items of a yielded dict, or ``""``."""
+    for name in ("epoch", "step") if isinstance(value, dict) else ():
+        if type(value.get(name)) is int and value[name].bit_length() < 64:
+            return f"{name} {value[name]}"
+    return ""

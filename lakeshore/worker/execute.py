@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings, wire
-from lakeshore.base import client_hooks, frame_hooks, hooks, interrupts, once_hooks, thread_jobs
+from lakeshore.base import hooks, interrupts, once_hooks, thread_jobs
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.context import RunContext, job_context
 from lakeshore.errors import (
@@ -104,13 +104,8 @@ def perform(
     try:
         outcome = _outcome_of(state, run.results, *cancel.run(context.run, run.steps))
         if run.post_mortem is not None and not isinstance(outcome, Done):
-            with tolerating("record the frames of the error"):  # `outcome` may be from before an upgrade
-                outcome = replace(outcome, post_mortem=run.post_mortem)
-        if (
-            isinstance(outcome, Failed)
-            and claimed.owner is not None
-            and not getattr(rules, "is_personal", True)
-        ):
+            outcome = replace(outcome, post_mortem=run.post_mortem)
+        if isinstance(outcome, Failed) and claimed.owner is not None and not rules.is_personal:
             from lakeshore.worker.running import missing_software  # most jobs succeed
 
             outcome = missing_software.with_advice(outcome, claimed.queue)
@@ -205,7 +200,7 @@ class _Run:
                 if self._may_be_debugged(error):
                     self._state.cancel.hold(True)
                     with tolerating("record the frames of the error"):
-                        self.post_mortem = frame_hooks.packed_frames(error)
+                        self.post_mortem = hooks.packed_frames(error)
                 raise
 
     def _using_clients(self) -> AbstractContextManager[object]:
@@ -213,7 +208,7 @@ class _Run:
         fn, rules = self._state.envelope.fn, self._state.rules
         if not rules.allow_pickled or not ("clients" in fn or resumable.resumes(fn)):
             return _NO_CONTEXT
-        return client_hooks.using_clients(fn, self._state.note, rules.is_child)
+        return hooks.using_clients(fn, self._state.note, rules.is_child)
 
     def _may_be_debugged(self, error: BaseException) -> bool:
         state = self._state

@@ -14,8 +14,8 @@ from lakeshore import wire
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.worker import display
+from lakeshore.worker.display import is_rich, rich_items, step_caption
 from lakeshore.worker.output import Sink
-from lakeshore.worker.rich_objects import is_rich, rich_items, step_caption
 
 TABLE_ID: Final = "lakeshore-result"
 """The id of the display with the first rows of a returned table."""

@@ -14,8 +14,7 @@ from lakeshore.base.integrations import registry
 
 ROOT = Path(__file__).parents[2]
 LAYERS = {
-    -1: "errors stored_names shipping.credentials shipping.exclusions base.text base.prefixes "
-    "base.file_names base.ca_file",
+    -1: "errors stored_names shipping.credentials shipping.exclusions base.text base.file_names",
     0: "base states settings version shipping.hidden shipping.cluster_sharing",
     1: "analysis ids inventory wire context keys metrics base.same_files",
     2: "tracking charts shipping.git_trees",

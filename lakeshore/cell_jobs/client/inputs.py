@@ -223,7 +223,7 @@ def collect(
             shipment = ship(plane=plane)
         else:
             limits = limits_for(plane, job_inputs.link.queue, Path.cwd())
-            if options.shares_files and hasattr(limits, "accounts"):  # pip may have replaced older files
+            if options.shares_files:
                 limits = limits._replace(accounts=None)
             shipment = ship(standby=limits)
         identity["shipment"] = shipment.identity()

@@ -148,7 +148,7 @@ class JobFiles:
 
     def is_appended(self, name: str) -> bool:
         """Return whether the job has only added rows to a file."""
-        return name in getattr(self.stored, "appended", ())  # pip may have replaced an older process's files
+        return name in self.stored.appended
 
     def is_superseded(self, file: Written) -> bool:
         """Return whether a local file is the version of a later job."""

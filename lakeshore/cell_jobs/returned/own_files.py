@@ -23,8 +23,7 @@ def own_files(stored: StoredFacts, *, load: bool = False) -> OwnFiles | None:
     if agent_url(stored.plane) is not None:
         return AgentFiles(stored.plane).own(stored.id, load=load)
     if stored.folder is not None and is_control_plane(stored.plane):  # only a load replaces a local file
-        appended = getattr(stored, "appended", ())  # pip may have replaced the files of an older process
-        rewritten = (file.name for file in stored.written if file.name not in appended)
+        rewritten = (file.name for file in stored.written if file.name not in stored.appended)
         existing = [] if load else list(filter(os.path.lexists, rewritten))
         return OwnFiles(names=existing, unloaded=existing)
     if stored.hardware is not None and not has_files_of(stored.hardware["machine"]):

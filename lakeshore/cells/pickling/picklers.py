@@ -129,7 +129,6 @@ class VariablePickler(Pickler):
         self.files: set[str] = set()
         self.has_requests = False
         self.by_value: set[int] = set()
-        self.left_behind: set[str] = set()  # after an upgrade, the base may be that of the earlier release
         self.bulks: dict[int, Bulk] = {}
         self.references: list[int] = []
         self.own_numbers: dict[int, int] = {}
@@ -400,8 +399,7 @@ class VariablePickler(Pickler):
                 with leaving_clients():
                     return reduce_with_globals(module, self.can_send)
         reduce = functools.partial(reduce_module, is_near=self.table.shares_files)
-        # After an upgrade, the class of the table may be older.
-        if is_own(module) and module.__name__ in getattr(self.table, "guessed_modules", ()):
+        if is_own(module) and module.__name__ in self.table.guessed_modules:
             reduce = functools.partial(reduce, is_guess=True)
         reduced = reduce(module, self.can_send)
         if reduced and (build := built_modules.build_of(module.__name__)) is not None:

@@ -120,7 +120,7 @@ def table_of(base: list[Any], like: Table) -> Table:
     """Return the table to which a group's parcel refers."""
     table = Table(like.namespace, shares_files=like.shares_files)
     table.has_module_places = like.has_module_places
-    table.guessed_modules = getattr(like, "guessed_modules", set())  # an upgraded process may lack it
+    table.guessed_modules = like.guessed_modules
     for obj in base:
         table.add(obj)
     return table

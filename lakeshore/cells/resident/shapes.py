@@ -61,7 +61,7 @@ class Shapes:
 
     def __init__(self, like: Table, objects: Mapping[int, Any]) -> None:
         table = Table(like.namespace, shares_files=like.shares_files)
-        table.guessed_modules = getattr(like, "guessed_modules", set())  # an upgraded process may lack it
+        table.guessed_modules = like.guessed_modules
         # Serials are sparse, and nothing is added to this table, so a dict can stand for the list.
         table.objects = {0: like.namespace, **objects}  # type: ignore[assignment]
         table.numbers.update((id(obj), serial) for serial, obj in objects.items())

@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn, Protocol
 
 from lakeshore.analysis import function_copies
 from lakeshore.analysis.bytecode import suspends
-from lakeshore.analysis.code_names import is_top_level
+from lakeshore.analysis.code_objects import is_top_level
 from lakeshore.analysis.function_copies import Definition
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.parsing import try_to_compile

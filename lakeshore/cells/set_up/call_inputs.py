@@ -61,7 +61,7 @@ class PackageValues:
                 if path.endswith("__") or not is_data(value):
                     continue
                 is_read = path.rpartition(".")[2] in names
-                is_changed = origin.has_other_parts(place) if is_read else origin.is_rebound(place)
+                is_changed = origin.is_changed(place) if is_read else origin.is_rebound(place)
                 is_changed |= path in origin.changed_earlier
                 if is_read and is_changed and is_small_data(value):
                     value = changed[origin.name, path] = copy.deepcopy(value)  # the call may change it

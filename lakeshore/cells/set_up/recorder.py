@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from lakeshore.analysis import bytecode, parsing, syntax
 from lakeshore.analysis.bytecode import Dotted
-from lakeshore.analysis.code_names import is_top_level
+from lakeshore.analysis.code_objects import is_top_level
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS

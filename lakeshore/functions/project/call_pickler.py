@@ -458,18 +458,16 @@ class CallPickler(ImportingPickler):
             required = {path: value for path, value in state.changed.items() if path not in secrets}
             if not _COMPUTES_NAMES.isdisjoint(self._mentions.names):
                 self.withheld.update(f"{name}.{path}" for path in secrets)
-            # After an upgrade, the class of the state may be older.
-            guessed: dict[str, Any] = getattr(state, "guessed", {})
-            withheld: set[str] = getattr(state, "withheld", set())
-            deleted: set[str] = getattr(state, "deleted", set())
             checked = self._data_of_import(name, state)
-            if required or guessed or optional or checked:
-                found[name] = _Offer(required, guessed, optional, checked)
-            self.withheld.update(f"{name}.{path}" for path in withheld if self._is_missed(name, path, None))
-            self._deleted.update(f"{name}.{path}" for path in deleted if self._is_read(path))
+            if required or state.guessed or optional or checked:
+                found[name] = _Offer(required, state.guessed, optional, checked)
+            self.withheld.update(
+                f"{name}.{path}" for path in state.withheld if self._is_missed(name, path, None)
+            )
+            self._deleted.update(f"{name}.{path}" for path in state.deleted if self._is_read(path))
             self._changed_caches.update(cached_results.changed_in(name))
             self._note_state(name, state)
-            self._note_unsent(name, state.unchecked | withheld | secrets)
+            self._note_unsent(name, state.unchecked | state.withheld | secrets)
         return found
 
     def _data_of_import(self, name: str, state: changes.State) -> dict[str, Any]:

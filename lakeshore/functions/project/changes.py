@@ -149,7 +149,7 @@ def _add_unassigned(state: State, origin: Origin, place: Place) -> None:
         state.unchecked.add(path)
     if is_borrowed:
         return
-    if origin.has_other_parts(place):
+    if origin.is_changed(place):
         if not can_be_copied or guesses.may_expose_credential(origin, place):
             state.withheld.add(path)
         elif is_mutable or issubclass(type(value), tuple):

@@ -62,8 +62,7 @@ def may_expose_credential(origin: Origin, place: Place) -> bool:
 
     An HTTP session, for example, collects cookies.
     """
-    # After an upgrade, the class of the record may be older. Its `is_changed` compares only outlines.
-    if getattr(origin, "has_other_outline", origin.is_changed)(place):
+    if origin.has_other_outline(place):
         return False
     has_librarys_objects = any(map(_is_librarys_object, parts_of([place.value])))
     return has_librarys_objects and is_possible_credential(place.path, place.value)
@@ -103,11 +102,7 @@ def can_change(value: Any) -> bool:
 
 
 def _uses_before(origin: Origin) -> Uses:
-    gap = getattr(origin, "gap", None)  # after an upgrade, the class of the record may be older
-    if gap is None:
-        return Uses()
-    uses: Uses = gap.uses(each.source for each in list(recorded_origins().values()))
-    return uses
+    return origin.gap.uses(each.source for each in list(recorded_origins().values()))
 
 
 def _names_of(path: str) -> list[str]:

@@ -22,7 +22,7 @@ from lakeshore.analysis.import_effects import unrepeatable_line
 from lakeshore.analysis.imports import direct_imports
 from lakeshore.analysis.modules import is_installed, is_own_source, loaded_own_modules, namespace_of
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.analysis.seed_names import SEEDS
+from lakeshore.analysis.set_up_names import SEEDS
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.text import some

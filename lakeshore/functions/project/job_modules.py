@@ -18,7 +18,7 @@ from typing import Any
 
 from lakeshore.analysis.modules import is_fixed_path, is_installed_package, is_standard_or_ours
 from lakeshore.analysis.source_scan import words_in
-from lakeshore.base import call_hooks
+from lakeshore.base import hooks
 from lakeshore.base.file_version import modified_at
 from lakeshore.base.integrations.imports import ImportHook
 from lakeshore.base.locks import RLock
@@ -241,7 +241,7 @@ class JobModules(abc.ABC):
     def _keeping_generators(self, loader: PinnedLoader) -> contextlib.AbstractContextManager[object]:
         """Return a context for a top level that the submitter ran long ago, and that may set a seed."""
         may_seed = self._has_begun and b"seed" in loader.source
-        return call_hooks.keeping_generators() if may_seed else contextlib.nullcontext()
+        return hooks.keeping_generators() if may_seed else contextlib.nullcontext()
 
     # Imports
 

@@ -17,7 +17,7 @@ from lakeshore.analysis.imports import all_imports
 from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.referents import referents_of
-from lakeshore.analysis.seed_names import SEEDS
+from lakeshore.analysis.set_up_names import SEEDS
 
 IMPORTS_BY_NAME: Final = frozenset(
     {"import_module", "__import__", "resolve_name", "instantiate", "get_class", "get_method", "run_module"}

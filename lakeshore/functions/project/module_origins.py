@@ -178,9 +178,6 @@ class Origin:
         imported = self.fingerprints.get(place.path)
         return imported is not None and imported != fingerprint(place.value) and not self._is_librarys(place)
 
-    has_other_parts = is_changed
-    """The name for callers that may get an earlier class after an upgrade, whose `is_changed` sees less."""
-
     def has_other_outline(self, place: Place) -> bool:
         """Return whether a place `is_rebound`, or its data has another `outline`."""
         if self.is_rebound(place):
@@ -266,7 +263,7 @@ class Origin:
         new = Origin(self.owners[""])
         new.has_older_code = False  # it compiles each function by itself, which gives other bytecode
         data = (place for place in self.places() if is_data(place.value))
-        changed = {place.path for place in data if self.has_other_parts(place)}
+        changed = {place.path for place in data if self.is_changed(place)}
         new.gap = self.gap
         new.reloaded = self.reloaded
         new.changed_earlier = self.changed_earlier | changed

@@ -30,8 +30,7 @@ from typing import Any, Final
 
 from lakeshore.analysis.function_copies import cells_of
 from lakeshore.analysis.modules import MAIN_MODULES, is_own, is_users_definition, namespace_of
-from lakeshore.analysis.new_builtins import SENTINEL
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.primitives import ATOMS, SENTINEL
 from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.functions.deferred import CLASS_ATTRIBUTES
 

@@ -21,8 +21,8 @@ from lakeshore.analysis.modules import (
     location_of,
     namespace_of,
 )
-from lakeshore.analysis.seed_names import SEEDS
-from lakeshore.base import preload_hooks
+from lakeshore.analysis.set_up_names import SEEDS
+from lakeshore.base import hooks
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.functions.project.import_path import read_file
 from lakeshore.functions.project.needs import Needs
@@ -50,7 +50,7 @@ def required_by(needs: Needs | None, libraries: Iterable[str]) -> list[str]:
     Their import draws random numbers. If it came after the call's seed, the call would get other numbers than
     in the notebook, in a prepared process, or as the second job of a process.
     """
-    drawing = list(filter(preload_hooks.draws_numbers, libraries))
+    drawing = list(filter(hooks.draws_numbers, libraries))
     if needs is None or not drawing:
         return []
     sources = (module.source for module in needs.bundle.modules.values())
@@ -74,7 +74,7 @@ def _is_library(package: str) -> bool:
 
 @functools.lru_cache(maxsize=1)
 def _of_notebook(n_modules: int, n_names: int) -> tuple[str, ...]:
-    allowed = sys.modules.keys() & preload_hooks.libraries()
+    allowed = sys.modules.keys() & hooks.preloadable_libraries()
     if not allowed:
         return ()
     # Python lists a module when its import ends, so each library follows those that it needs.
@@ -122,7 +122,7 @@ def _must_come_first(package: str, libraries: tuple[str, ...]) -> bool:
     """Return whether the import of a library may change how later libraries are imported."""
     if package in ("IPython", "ipykernel"):  # every notebook names them, and no job imports them first
         return False
-    if preload_hooks.comes_first(package):
+    if hooks.comes_first(package):
         return True
     modules = [module for name, module in sys.modules.copy().items() if package_of(name) == package]
     files = {location_of(module).file or "" for module in modules}

@@ -34,8 +34,6 @@ _LABEL: Final = Label("your modules")
 _WITHOUT_STRINGS: Final = frozenset({int, float, bool, type(None), bytes})
 _MOST_STRINGS: Final = 200
 _FINGERPRINTS: Final = object()
-_HAS_NEEDS: Final = hasattr(transport, "with_needs")
-"""False in a process that loaded `transport` before an upgrade, and this module afterwards."""
 
 
 class Call(NamedTuple):
@@ -72,8 +70,6 @@ def names_in(arguments: list[object]) -> frozenset[str]:
 
 def describe(fn: Callable[..., Any], strings: frozenset[str] | None, **options: Any) -> dict[str, Any]:
     """Call `transport.describe` for a job."""
-    if not _HAS_NEEDS:
-        return transport.describe(fn, **options)
     with remembering(_fingerprints_in(options.get("split"))):
         return transport.describe(fn, strings=strings, **options)
 
@@ -95,14 +91,14 @@ def needs_owners_folder(fn: Callable[..., Any], plane: Plane) -> bool:
     """
     from lakeshore.shipping import standby  # only a submit to a control plane needs it
 
-    reference = by_reference(fn, force=True) if _HAS_NEEDS and standby.is_needed(plane) else None
+    reference = by_reference(fn, force=True) if standby.is_needed(plane) else None
     needs = None if reference is None else transport.with_needs(reference, frozenset()).get("needs")
     return needs is not None and any(b"__file__" in each.source for each in needs.bundle.modules.values())
 
 
 def beyond_git_tree(reference: dict[str, Any]) -> dict[str, Any]:
     """Add `Needs` to a function in an uploaded tree. It gets sources only if the tree's files will not do."""
-    needs: Needs | None = transport.with_needs(reference, frozenset()).get("needs") if _HAS_NEEDS else None
+    needs: Needs | None = transport.with_needs(reference, frozenset()).get("needs")
     if needs is None:
         return reference
     modules = needs.bundle.modules.values()

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypedDict
 
-from lakeshore.base import call_hooks
+from lakeshore.base import hooks
 from lakeshore.base.patching import Assigned
 from lakeshore.planes.contract import Plane
 from lakeshore.wire.content import Label, Split
@@ -103,7 +103,7 @@ def describe(
     shell = _notebook_shell()
     if plane is None or (inherited is None and shell is None):
         return None
-    contents: Contents = call_hooks.read_surroundings(inherited or shell, plane, batch, texts, allowed)
+    contents: Contents = hooks.read_surroundings(inherited or shell, plane, batch, texts, allowed)
 
     def stored(data: bytes) -> bytes | str:
         if len(data) <= _INLINE_BYTES or split is None or not split.is_possible():
@@ -148,7 +148,7 @@ def applied(
         file=surroundings["file"],
         is_private=surroundings["is_private"],
     )
-    applying = call_hooks.apply_surroundings(contents, note, is_automatic, is_child)
+    applying = hooks.apply_surroundings(contents, note, is_automatic, is_child)
     try:
         if is_child:
             _of_child.append(contents)

@@ -15,10 +15,7 @@ from lakeshore.integrations.pandas.attributes import unlisted
 
 
 def _reduce(table: Any, pickler: Pickler) -> Any:
-    reduced = _reduce_data(table, pickler)
-    if not hasattr(pickler, "leave"):  # the process has loaded its picklers before an upgrade
-        return reduced
-    return with_state(reduced, unlisted(table, pickler))
+    return with_state(_reduce_data(table, pickler), unlisted(table, pickler))
 
 
 def _reduce_data(table: Any, pickler: Pickler) -> Any:

@@ -16,13 +16,12 @@ from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.worker.os_process import kill_on_hang_up
 
 
-def main(connection_file: str, socket_path: str, wakeup: str, stop: str, hang_up: str = "") -> None:
-    """Run an ipykernel for a keeper. One that was started before an upgrade may pass no `hang_up`."""
+def main(connection_file: str, socket_path: str, wakeup: str, stop: str, hang_up: str) -> None:
+    """Run an ipykernel for a keeper."""
     for descriptor in (wakeup, stop):
         os.set_inheritable(int(descriptor), False)
     keeper = KeeperLink(socket_path, int(wakeup), int(stop))
-    if hang_up:
-        kill_on_hang_up(int(hang_up), 0)  # the kernel and its process group end with the keeper
+    kill_on_hang_up(int(hang_up), 0)  # the kernel and its process group end with the keeper
     options, fields = keeper.call("start")
     start = Start(*fields)
 

@@ -16,7 +16,7 @@ from lakeshore.notebook.render.images import Figure, refused
 from lakeshore.notebook.render.series import Series, Slide
 from lakeshore.notebook.render.values import display_figure, figure, short_repr
 from lakeshore.planes.contract import Plane
-from lakeshore.worker.rich_objects import rich_items
+from lakeshore.worker.display import rich_items
 
 SAMPLE_IMAGES: Final = 64
 SAMPLE_BYTES: Final = 4 * 1024 * 1024

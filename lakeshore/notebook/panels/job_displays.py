@@ -29,8 +29,7 @@ from lakeshore.notebook.render.values import (
     is_rich_bundle,
 )
 from lakeshore.planes.contract import LOG_SUFFIX, Plane
-from lakeshore.worker.display import COLOUR, Formatted, size_of
-from lakeshore.worker.rich_objects import rich_items, step_caption
+from lakeshore.worker.display import COLOUR, Formatted, rich_items, size_of, step_caption
 from lakeshore.worker.rich_values import TABLE_ID
 
 FIGURE_SECONDS = 0.5

@@ -12,9 +12,8 @@ from html import escape
 from itertools import islice, zip_longest
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.prefixes import shared_length
 from lakeshore.base.short_ids import shorten_ids
-from lakeshore.base.text import one_line, precise_duration, size, zoned_timestamp
+from lakeshore.base.text import one_line, precise_duration, shared_length, size, zoned_timestamp
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
 from lakeshore.charts.picture import key_html

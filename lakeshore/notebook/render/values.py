@@ -25,7 +25,7 @@ from lakeshore.notebook.render.images import IMAGES, RASTER, Figure, as_bytes, r
 from lakeshore.notebook.render.removed import removed_from_html, unrendered
 from lakeshore.notebook.render.sanitise import MAX_HTML_BYTES, sanitise
 from lakeshore.wire.arguments import outline
-from lakeshore.worker.rich_objects import is_rich
+from lakeshore.worker.display import is_rich
 
 MAX_TEXT = 600
 """Maximum length of the text for one value, in characters."""

@@ -257,10 +257,6 @@ def _record_origin(shell: Any, calls: list[Call], number: str, text: str) -> Non
 
 def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
     """Reject incompatible flags, and resolve the queue and the jobs given to `--after` and `--after-any`."""
-    if not hasattr(options, "resume"):  # this module is newer than the parser that the kernel has loaded
-        raise UsageError(
-            "lakeshore was upgraded while this kernel was running. Restart the kernel, and run the cell again"
-        )
     # Notebooks that name a queue may start its worker afterwards, such as one with other GPUs or files.
     options.starts_worker = options.queue is None
     if options.queue is None:

@@ -100,7 +100,7 @@ def _hint(shell: Any, seeding: Seeding, states: dict[str, Any], source: str) -> 
 
 def _has_notebooks_seed(shell: Any, seeding: Seeding, name: str, source: str) -> bool:
     """Return whether a cell has seeded a generator. Its state may also show the seed of a job on a thread."""
-    if name in getattr(seeding, "seeded_by_cells", ()):  # after an upgrade, the record may be older
+    if name in seeding.seeded_by_cells:
         return True
     # The cells before `%load_ext lakeshore` have no record.
     may_draw = "random" in source and seeding.is_seeded(name)

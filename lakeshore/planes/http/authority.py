@@ -10,9 +10,9 @@ import os
 import re
 import ssl
 
-from lakeshore.base.ca_file import CA_FILE, ca_file
 from lakeshore.errors import DispatchError
 from lakeshore.planes.http.access import certificates
+from lakeshore.settings import CA_FILE, ca_file
 
 
 def plane_certificates() -> ssl.SSLContext:

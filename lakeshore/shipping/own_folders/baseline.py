@@ -113,7 +113,7 @@ def take(area: Area, sweep: str, project: Path, members: Sequence[str], store: s
         if path.exists():
             return Baseline.read(path)
         entries = _Scan(project, area, store).entries()
-        _leave_out(_created_by(members, area, placed), entries, placed)
+        leave_out(created_by(members, area, placed), entries, placed)
         draft = Path(tempfile.mkdtemp(suffix=".new", dir=path.parent))
         try:
             write_data(draft / "symbolic", _keep_files(entries, draft))
@@ -126,7 +126,7 @@ def take(area: Area, sweep: str, project: Path, members: Sequence[str], store: s
     return Baseline.read(path)
 
 
-def _created_by(members: Sequence[str], area: Area, placed: dict[str, Placed]) -> set[str]:
+def created_by(members: Sequence[str], area: Area, placed: dict[str, Placed]) -> set[str]:
     """Return the paths that these jobs did not find, and have created."""
     ids = set(members)
     names = {name for name, each in placed.items() if each.job in ids and each.way == "created"}
@@ -136,7 +136,7 @@ def _created_by(members: Sequence[str], area: Area, placed: dict[str, Placed]) -
     return names
 
 
-def _leave_out(names: set[str], entries: dict[str, Entry], placed: dict[str, Placed]) -> None:
+def leave_out(names: set[str], entries: dict[str, Entry], placed: dict[str, Placed]) -> None:
     """Let new jobs start like those that the sweep reuses. The user's changes stay."""
     n_inside = Counter(name.rpartition("/")[0] for name in entries)
     for name in sorted(names & entries.keys(), reverse=True):  # files come before their directory

@@ -182,7 +182,7 @@ def tree_for(swept: SweptJob, home: Path, sent: Iterable[str] = ()) -> Tree:
             job.record.sent = _lacking(taken, project, sent)
         tree = Tree(job, taken)
         if job.record.state == "new":
-            job.record.undone = _undone(swept, tree.entries)
+            job.record.undone = undone_in(swept, tree.entries)
         tree.build()
     # Earlier releases take a report without `found` for that of the written files.
     swept.report(WorkspaceReport(found=[], area=os.fsencode(area.path)))
@@ -191,7 +191,7 @@ def tree_for(swept: SweptJob, home: Path, sent: Iterable[str] = ()) -> Tree:
     return tree
 
 
-def _undone(swept: SweptJob, entries: Mapping[str, Entry]) -> dict[str, int | None]:
+def undone_in(swept: SweptJob, entries: Mapping[str, Entry]) -> dict[str, int | None]:
     """Return `Record.undone`. The baseline may be later than the kernel's look at the files."""
     undone = {}
     changed = []

@@ -17,11 +17,9 @@ from lakeshore.outputs.tree_area import TreeArea
 from lakeshore.planes.place import is_this_machine
 from lakeshore.shipping.own_folders import publishing
 from lakeshore.shipping.own_folders.appends import Appends
-
-# A process of 0.5.0 may have loaded these two modules already, so their names cannot become public.
-from lakeshore.shipping.own_folders.baseline import Baseline, Entry, _created_by, _leave_out
+from lakeshore.shipping.own_folders.baseline import Baseline, Entry, created_by, leave_out
 from lakeshore.shipping.own_folders.layout import KEPT_DAYS, Area, Record, discard
-from lakeshore.shipping.own_folders.running import SweptJob, _undone
+from lakeshore.shipping.own_folders.running import SweptJob, undone_in
 from lakeshore.shipping.owner_trees import listing, places, programs
 from lakeshore.shipping.owner_trees.leaving import Leaving
 from lakeshore.shipping.owner_trees.tree import OwnerTree, PlacedJob
@@ -105,7 +103,7 @@ class Attempt:
         job.inputs |= {name for name in unchanged if rows.has_suffix(name, rows.LOGS)}
         job.record.sent |= present.links  # not in the baseline, which the jobs of a sweep share
         if self._swept is not None and job.record.state == "new":
-            job.record.undone = _undone(self._swept, OwnerTree(job, baseline).entries)
+            job.record.undone = undone_in(self._swept, OwnerTree(job, baseline).entries)
         tree = OwnerTree(job, baseline)
         job.company.unlink(missing_ok=True)
         job.save_facts()
@@ -270,7 +268,7 @@ def _of_sweep(job: PlacedJob, present: Start) -> Baseline:
     if not job.baseline.exists():
         entries = dict(present.entries)
         placed = area.placed()
-        _leave_out(_created_by(job.record.members, area, placed), entries, placed)
+        leave_out(created_by(job.record.members, area, placed), entries, placed)
         listing.keep(entries, job.baseline)
     os.utime(job.baseline)  # so that it does not count as old
     baseline = Baseline.read(job.baseline)

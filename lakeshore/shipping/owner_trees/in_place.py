@@ -18,8 +18,7 @@ from lakeshore.shipping.owner_trees.listing import folders_of
 
 def take_links(manifest: Manifest, note: Callable[[str], None], *, is_near: bool) -> dict[str, Link]:
     """Return the links that this worker can follow, and remove what they provide from the manifest."""
-    stored = getattr(manifest, "in_place", {})  # pip may have replaced the files of an older process
-    given = {name: Link(*fields[: len(Link._fields)]) for name, fields in stored.items()}
+    given = {name: Link(*fields[: len(Link._fields)]) for name, fields in manifest.in_place.items()}
     if not given:
         return {}
     links = {name: link for name, link in given.items() if is_near and _leads_to_data(link)}

@@ -10,9 +10,7 @@ from typing import Final, cast
 from lakeshore.shipping.own_folders.appends import RESULTS, Use
 from lakeshore.shipping.owner_trees.tree import OwnerTree
 from lakeshore.tracking.accesses import unobserved
-
-# A process of 0.5.0 may have loaded this module already, so its names cannot become public.
-from lakeshore.tracking.children import Children, _accesses_in, _reports_path
+from lakeshore.tracking.children import Children, accesses_in, reports_path
 
 _USES: Final = ("append", "write", "remove", "look")
 
@@ -40,7 +38,7 @@ def sharing_reports(tree: OwnerTree) -> Iterator[None]:
     pid = os.getpid()
     link = tree.job.path / f"reports-{pid}"
     with unobserved(), contextlib.suppress(OSError):  # a full disk
-        link.symlink_to(_reports_path())
+        link.symlink_to(reports_path())
     try:
         yield
     finally:
@@ -55,7 +53,7 @@ def note_uses_so_far(tree: OwnerTree) -> None:
         with contextlib.suppress(OSError):  # the reports of a killed job are deleted in time
             *fields, _unfinished = map(os.fsdecode, link.read_bytes().split(b"\0"))
             for flags, subject in zip(fields[::2], fields[1::2], strict=False):
-                for kind, path in _accesses_in(flags, subject):
+                for kind, path in accesses_in(flags, subject):
                     _note(kind, path, tree)
 
 

@@ -7,7 +7,6 @@ import math
 import signal
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -126,7 +125,6 @@ class Conversation:
         self._has_resumed_snapshot = False
         self._is_call = False  # whether the snapshots are those of a call rather than of a cell
         self._holdings: Holdings | None = None
-        self._post_mortem: bytes | None = None
         self.plan: bytes | None = None  # see `lakeshore.worker.preloading`
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
 
@@ -172,11 +170,7 @@ class Conversation:
                 self._cancel.stop("lost")
         if lost is not None:
             raise lost
-        if self._post_mortem is None or isinstance(outcome, Done):
-            return outcome
-        if not hasattr(outcome, "post_mortem"):  # a running worker of 0.5.0 may import this file
-            return outcome
-        return replace(outcome, post_mortem=self._post_mortem)
+        return outcome
 
     def holdings(self) -> Holdings | None:
         """Return what the child holds after a cell, or None if it must not run another one.
@@ -247,8 +241,6 @@ class Conversation:
             self._holdings = Holdings(*fields)
         elif kind == "printed":
             self._child.read_printed(self._print)
-        elif kind == "post_mortem":
-            self._post_mortem = fields[0]
         elif kind == "done":
             return self._unless_stopped(self._refusal or Done(*fields))
         elif kind == "failed":

@@ -11,7 +11,6 @@ from typing import Any, Final
 from lakeshore import wire
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.values import decode
-from lakeshore.worker.children.spawned import Spawned  # noqa: F401 - for a process from before an upgrade
 
 CLEAR: Final = "\U0010fffd"
 """The character that a child prints to clear its job's log."""

@@ -322,8 +322,7 @@ class ChildRunner:
     ) -> _Ended:
         """Follow a job that was sent to a child until it has finished."""
         attempt = Attempt.of(self._store, job.claimed, child.pid)
-        with_programs = getattr(attempt, "interrupting", contextlib.nullcontext)  # a worker of 0.5.0 has none
-        cancel = job.cancel = ChildCancelHandle(child, with_programs)
+        cancel = job.cancel = ChildCancelHandle(child, attempt.interrupting)
         journals = self._begin(job, child, is_cell=is_cell)
         end_programs = partial(self._end_programs, job, child)
         conversation = Conversation(child, cancel, journals, job.claimed, job.saves, end_programs)
@@ -389,12 +388,10 @@ class ChildRunner:
             "is_automatic": rules.is_automatic,
             "store": self._store,
             "rank": rank,
-            "is_replaceable": True,
+            "is_personal": rules.is_personal,
             "max_payload": rules.max_payload,
             "remote": None if rules.remote is None else rules.remote.to_child(),
         }
-        if getattr(rules, "is_personal", False):  # a running worker of 0.5.0 may import this file
-            gates["is_personal"] = True
         spawned = spawned or self._start_process(self._concurrency)
         return ChildProcess(spawned, str(rules.root), gates, self._registry, self._keeper.worker_id)
 

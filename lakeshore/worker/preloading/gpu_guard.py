@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from types import ModuleType
 from typing import Any, NoReturn
 
-from lakeshore.base import preload_hooks
+from lakeshore.base import hooks
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import Patches
 from lakeshore.worker.children import gpu_use
@@ -19,7 +19,7 @@ from lakeshore.worker.children import gpu_use
 @contextlib.contextmanager
 def guarded() -> Iterator[None]:
     """Exit if the block calls a function through which a library first reaches a GPU."""
-    libraries = preload_hooks.libraries()
+    libraries = hooks.preloadable_libraries()
     with patched(
         {name: functools.partial(_guard, entries) for name, entries in libraries.items() if entries}
     ):

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from importlib.machinery import PathFinder
 
 from lakeshore.analysis.modules import is_among_packages
-from lakeshore.base import preload_hooks
+from lakeshore.base import hooks
 from lakeshore.base.file_version import FileVersion
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.functions.project.import_path import stamp_of
@@ -64,7 +64,7 @@ def preload(
     """
     global _preloaded
     conditions = plan.conditions
-    changes = preload_hooks.variables_for(conditions.variables.encode(), conditions.file, is_automatic)
+    changes = hooks.variables_for(conditions.variables.encode(), conditions.file, is_automatic)
     if _preloaded is None:
         _preloaded = _Preloaded(changes, conditions.folder, list(sys.path), _installations())
     with _as_in_job(_preloaded), gpu_guard.guarded():
@@ -132,7 +132,7 @@ def begin_job(
     preloaded, _preloaded = _preloaded, None
     if preloaded is None:
         return {}
-    changes = preload_hooks.variables_for(conditions.variables.encode(), conditions.file, is_automatic)
+    changes = hooks.variables_for(conditions.variables.encode(), conditions.file, is_automatic)
     if (changes, conditions.folder) != (preloaded.changes, preloaded.folder):
         raise OutdatedProcess("the process has imported libraries under other conditions")
     if [name for name in libraries if name in preloaded.libraries] != preloaded.libraries:

@@ -15,7 +15,7 @@ from lakeshore.worker.outcome import Outcome
 from lakeshore.worker.ranks.log import MergedLog
 
 _OF_ALL_RANKS: Final = frozenset(
-    ("content", "resume", "remembered", "result_of", "printed", "done", "post_mortem", "failed", "stopped")
+    ("content", "resume", "remembered", "result_of", "printed", "done", "failed", "stopped")
 )
 """The kinds of message that store nothing. The others count only if they are from rank 0."""
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any, Final, Literal, Protocol, cast
 
 from lakeshore import context
-from lakeshore.base import call_hooks
+from lakeshore.base import hooks
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.imports import Patch, patched
 from lakeshore.base.patching import Assigned, tolerating
@@ -81,7 +81,7 @@ def _seeded() -> contextlib.AbstractContextManager[None]:
     packed = _job.cfg.get("random_states")
     if packed is None:
         return contextlib.nullcontext()
-    return call_hooks.starting_from(unpack(packed), _job.fn.get("kind") == "ref")
+    return hooks.starting_from(unpack(packed), _job.fn.get("kind") == "ref")
 
 
 def _lead(*call: Any, check: Callable[[Any, list[str]], None], **options: Any) -> Any:

@@ -51,8 +51,7 @@ class Folders:
         """Call the function in its place."""
         state = self._state
         has_owner = state.claimed.owner is not None and state.envelope.fn.get("kind") != NOTICE
-        # pip may have replaced the files of an older process.
-        if not has_owner or sys.platform == "win32" or getattr(state.rules, "is_personal", False):
+        if not has_owner or sys.platform == "win32" or state.rules.is_personal:
             return self._call_anywhere()
         from lakeshore.worker.running.shared_account import call_explaining  # most jobs have no owner
 

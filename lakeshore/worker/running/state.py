@@ -58,10 +58,9 @@ class RunState:
 
     def root(self) -> Path:
         """Return the root of the job's keys."""
-        # The rules may be those of a process whose files pip has replaced.
-        if self.claimed.owner is None or getattr(self.rules, "is_personal", False):
+        if self.claimed.owner is None or self.rules.is_personal:
             return self.rules.root
-        from lakeshore.outputs import owner_folders  # as above
+        from lakeshore.outputs import owner_folders  # most jobs have no owner
 
         return owner_folders.root_of(self.rules.root, self.owner_name())
 

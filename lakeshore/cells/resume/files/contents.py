@@ -35,7 +35,7 @@ from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.cells.resume.process.user_code import UserCode
 from lakeshore.context import run
 from lakeshore.shipping import traces
-from lakeshore.tracking import accesses, finishers, stamps
+from lakeshore.tracking import accesses, native, stamps
 from lakeshore.worker.os_process import process_token
 
 _FIRST_LOG: Final = "first log of files"
@@ -108,7 +108,7 @@ class FileContents(Aspect):
         with self._exits, accesses.watching_events(observer.on_event):
             accesses.skip_reads(observer.on_event)
             if self.session.shares_files:
-                self._exits.enter_context(finishers.reporting(observer.on_completion))
+                self._exits.enter_context(native.reporting_completions(observer.on_completion))
             try:
                 yield
             finally:

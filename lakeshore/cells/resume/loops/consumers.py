@@ -18,8 +18,7 @@ from types import BuiltinMethodType
 from typing import Any, Final
 
 from lakeshore.analysis.modules import namespace_of
-from lakeshore.analysis.new_builtins import FROZEN_DICT
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.primitives import ATOMS, FROZEN_DICT
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.cells.pickling.picklers import probe
 from lakeshore.cells.pickling.table import Table

@@ -13,7 +13,7 @@ from typing import Any, Final, TypedDict
 from blake3 import blake3
 
 from lakeshore.analysis import bytecode
-from lakeshore.analysis.code_names import is_top_level
+from lakeshore.analysis.code_objects import is_top_level
 from lakeshore.analysis.modules import is_own
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.analysis.side_effects import BareCall
