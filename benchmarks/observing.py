@@ -1,20 +1,17 @@
 """What the extension adds to the plain cells of a notebook, compared with a plain kernel.
 
-python benchmarks/observing.py [everyday] [cells] [choice] [--rounds N] [--only NAME ...]
+python benchmarks/observing.py [everyday] [cells] [--rounds N]
 
-Each kernel has a saved notebook, from which lakeshore chooses what to observe: ``submit`` has only cells with
-that command, and ``run`` also has a `run` cell, which it never runs. The kernels take turns with each cell.
-``everyday`` is the time of a notebook that has only loaded the extension. ``cells`` is the CPU time of the
-cells that observation affects most, after a set-up call and a sweep on a thread. ``choice`` is the time in
-which the extension reads a notebook of 100 MB. Needs pandas, matplotlib and scikit-learn.
+One kernel has only loaded the extension, and another has also run a cell as a job. The kernels take turns
+with each cell. ``everyday`` is the time of a whole notebook. ``cells`` is the CPU time of the cells that
+observation would affect most, after a set-up call and a sweep on a thread. Needs pandas, matplotlib and
+scikit-learn.
 """
 
 from __future__ import annotations
 
 import argparse
-import base64
 import contextlib
-import json
 import os
 import platform
 import subprocess
@@ -25,15 +22,12 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-import nbformat
 from jupyter_client.manager import start_new_kernel
 from peers.ranges import spread
 
-from lakeshore.notebook.saved_commands import commands_in
-
 LOAD = "%load_ext lakeshore"
 SUBMIT = "%%lakeshore submit gpu --wait\njobs = [train(lr) for lr in (0.1, 0.2)]"
-NOTEBOOKS = {"plain": [], "submit": [LOAD, SUBMIT], "run": [LOAD, SUBMIT, "%%lakeshore run\nx = 1"]}
+NOTEBOOKS = {"plain": [], "loaded": [LOAD], "run": [LOAD, "%%lakeshore run\nx = 1"]}
 IMPORTS = """
 import collections, copy, glob
 import matplotlib.pyplot as plt, numpy as np, pandas as pd
@@ -78,26 +72,25 @@ CELLS = {
     "small pandas cells": ["df = df.copy()\ndf['e'] = df.a * 2\nprint(df.e.mean())"] * 100,
 }
 N_FILES = 10_000
-N_IMAGES = 1000
-IMAGE_BYTES = 75_000
 
 Times = dict[str, float]
 """The seconds of each kernel."""
 
 
 class Kernel:
-    """A kernel that Jupyter has started for a saved notebook."""
+    """A kernel that has run some cells."""
 
     def __init__(self, folder: Path, cells: list[str]) -> None:
         folder.mkdir()
-        file = folder / "train.ipynb"
-        nbformat.write(nbformat.v4.new_notebook(cells=list(map(nbformat.v4.new_code_cell, cells))), file)
         env = {name: value for name, value in os.environ.items() if not name.startswith("LAKESHORE_")}
-        env |= {"JPY_SESSION_NAME": str(file), "LAKESHORE_HOME": str(folder / "home"), "OMP_NUM_THREADS": "1"}
+        env |= {"LAKESHORE_HOME": str(folder / "home"), "OMP_NUM_THREADS": "1"}
         # The kernelspec names the ``python`` on the PATH.
         env["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{env['PATH']}"
         self.has_extension = bool(cells)
         self._manager, self._client = start_new_kernel(cwd=folder, env=env, stderr=subprocess.DEVNULL)
+        self._env = env
+        for code in cells:
+            self.run(code)
 
     def run(self, code: str) -> float:
         """Run a cell, and return the seconds until it has ended."""
@@ -113,9 +106,11 @@ class Kernel:
         return float(reply["content"]["user_expressions"]["now"]["data"]["text/plain"])
 
     def close(self) -> None:
-        """Stop the kernel."""
+        """Stop the kernel and its worker."""
         self._client.stop_channels()
         self._manager.shutdown_kernel(now=True)
+        stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
+        subprocess.run(stop, env=self._env, capture_output=True, check=False)
 
 
 @contextlib.contextmanager
@@ -126,7 +121,6 @@ def kernels_in(top: Path, names: list[str]) -> Iterator[dict[str, Kernel]]:
         for name in names:
             folder = top / f"{name}-{time.monotonic_ns()}"
             kernels[name] = stack.enter_context(contextlib.closing(Kernel(folder, NOTEBOOKS[name])))
-            kernels[name].run(LOAD if kernels[name].has_extension else "pass")
         yield kernels
 
 
@@ -159,31 +153,11 @@ def cells(top: Path, names: list[str]) -> dict[str, Times]:
     return found
 
 
-def print_choice(top: Path, n_rounds: int) -> None:
-    """Print how long the extension reads a large notebook, compared with parsing it."""
-    image = {"image/png": base64.b64encode(os.urandom(IMAGE_BYTES)).decode()}
-    output = nbformat.v4.new_output("display_data", image)
-    plots = [nbformat.v4.new_code_cell("plt.show()", outputs=[output]) for _ in range(N_IMAGES)]
-    file = top / "large.ipynb"
-    nbformat.write(nbformat.v4.new_notebook(cells=[*plots, nbformat.v4.new_code_cell(SUBMIT)]), file)
-    ours, parsing = [], []
-    for _ in range(n_rounds):
-        began = time.perf_counter()
-        assert commands_in(file) == {"submit"}
-        ours.append(1000 * (time.perf_counter() - began))
-        began = time.perf_counter()
-        json.loads(file.read_bytes())
-        parsing.append(1000 * (time.perf_counter() - began))
-    megabytes = file.stat().st_size / 1e6
-    print(f"choosing for {megabytes:.0f} MB: {spread(ours)} ms; parsing it: {spread(parsing)} ms")
-
-
 def main() -> None:
     """Print each figure as a multiple of the plain kernel's in the same round."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("parts", nargs="*", default=["everyday", "cells", "choice"])
+    parser.add_argument("parts", nargs="*", default=["everyday", "cells"])
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--only", nargs="+", choices=["submit", "run"], default=["submit", "run"])
     options = parser.parse_args()
     print(f"Python {platform.python_version()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}")
     with tempfile.TemporaryDirectory() as name:
@@ -192,7 +166,7 @@ def main() -> None:
             (top / f"data/{n % 100}").mkdir(parents=True, exist_ok=True)
             (top / f"data/{n % 100}/{n}.txt").write_text(f"review {n} " * 50)
         subprocess.run([sys.executable, "-c", IMPORTS], check=True)  # no kernel reads from a cold disk
-        names = ["plain", *options.only]
+        names = list(NOTEBOOKS)
         for measure in (each for each in (everyday, cells) if each.__name__ in options.parts):
             # The kernel that runs a cell first pays for cold caches, so the order changes in each round.
             rounds = [measure(top, names[:: (-1) ** n]) for n in range(options.rounds)]
@@ -200,8 +174,6 @@ def main() -> None:
                 ratios = ([each[label][name] / each[label]["plain"] for each in rounds] for name in names[1:])
                 figures = (f"{name} {spread(row)}" for name, row in zip(names[1:], ratios, strict=True))
                 print(f"{label:22}{'; '.join(figures)}", flush=True)
-        if "choice" in options.parts:
-            print_choice(top, options.rounds)
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ from lakeshore.functions.thunk import Options, Thunk
 from lakeshore.ids import new_id
 from lakeshore.operations.ownership import own_key
 from lakeshore.planes.base import stores_content
-from lakeshore.planes.contract import JobRow, Plane, check_name, check_whole
+from lakeshore.planes.contract import Plane, check_name, check_whole
 from lakeshore.pools import mapped, outcomes, shared_values, study
 from lakeshore.pools.batch import Batch, Call
 from lakeshore.pools.calls import PooledCall
@@ -111,7 +111,6 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self._watcher = Watcher(self._queue)
         self._default_initializer = self._initializer = _Initializer.of(initializer, initargs)
         self._seconds = 0.0
-        self._large_bytes: int | None = None
         self.start_call()
         self._run = functools.partial(_run, _FetchOfJob())
         self._described: list[Any] = []  # caches the serialized form of `_run`
@@ -137,7 +136,6 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
             raise FallbackToBackend(ThreadingBackend(nesting_level=self.nesting_level))
         given = _Initializer.of(options.get("initializer"), options.get("initargs", ()))
         self._initializer = given or self._default_initializer
-        self._large_bytes = options.get("max_nbytes")
         return super().configure(n_jobs, parallel, **options)  # type: ignore[no-any-return]
 
     def _is_in_own_queue(self) -> bool:
@@ -152,7 +150,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         """Reset the task counts at the start of a call."""
         self._call = _Call()
         if self._study is not None:
-            self._call.study = StudyCall(self._queue, self._study, self._large_bytes)
+            self._call.study = StudyCall(self._study)
 
     def stop_call(self) -> None:
         """Report how many tasks of the study were reused, and how many cannot be reused."""
@@ -191,10 +189,9 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         first_function, _, _ = tasks[0]
         name = label_of(function_of(first_function))
         key = None
-        earlier = None
         if call.study is not None:
             try:
-                key, options["record"], earlier = call.study.key_of(name, tasks, self._initializer)
+                key, options["record"] = call.study.key_of(tasks, self._initializer)
             except Unidentified as reason:
                 call.unidentified[str(reason)] += len(tasks)
         pickles, needs = self._pickled(tasks)
@@ -208,23 +205,19 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
             needs=needs,
         )
         sent = outcomes.Sent((function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
-        self._start(_Request(job.sharing(self._described), key, sent, len(tasks), outcome), earlier=earlier)
+        self._start(_Request(job.sharing(self._described), key, sent, len(tasks), outcome))
 
-    def _start(self, request: _Request, *, replaced: str = "", earlier: JobRow | None = None) -> None:
+    def _start(self, request: _Request, *, replaced: str = "") -> None:
         """Submit a job, unless the study has a pending job or a still valid result under its key.
 
-        `replaced` is the id of a job whose result is stale. `earlier` is the row of a job that an earlier
-        release submitted for the same tasks.
+        `replaced` is the id of a job whose result is stale.
         """
-        if earlier is None:
-            job = self._submit_once(request, replaced)
-        else:
-            job = _Job(earlier["id"], is_new=False, state=earlier["state"])
+        job = self._submit_once(request, replaced)
         call = self._call
         outcome = request.outcome
         n_known = request.n_tasks if job.state == State.SUCCEEDED else 0
         # Keep the arguments alive only if the job may have to be submitted again.
-        unchecked = None if job.is_new or earlier is not None else request
+        unchecked = None if job.is_new else request
 
         def end(future: concurrent.futures.Future[Any]) -> None:
             with _failing(outcome):

@@ -72,10 +72,6 @@ DESCRIPTIONS: Final = {
         "In a kernel: the size from which a cell's results stay with the worker. The default is "
         f"{_LARGE_VARIABLE_BYTES // 2**20} MiB."
     ),
-    "LAKESHORE_OBSERVE": (
-        "In a kernel: `submit` or `all`, to choose [what is recorded about plain cells]"
-        "(magics.md#what-a-kernel-observes) when the extension is loaded. By default, the notebook decides."
-    ),
     "LAKESHORE_SNAPSHOT_EVERY": (
         "The time between the snapshots of a job, such as `5min`. With `0`, the outermost loop is saved at "
         "every iteration. The submitter's value takes precedence over the worker's."

@@ -81,8 +81,8 @@ NOT_IN_GATE = (
         for name in (
             *("background", "changed_data", "compare", "connect", "devices", "freeing", "gpu_process"),
             *("grid", "held", "inspect.py", "integration_example", "large_containers", "last_sweep"),
-            *("library_set_up", "lookups", "moved_project", "new_host_name", "noise_and_edits", "observing"),
-            *("own_modules", "platforms", "plot_hint", "previous_jobs", "repeated_cells", "restarted_files"),
+            *("library_set_up", "lookups", "moved_project", "new_host_name"),
+            *("own_modules", "platforms", "plot_hint", "previous_jobs", "restarted_files"),
             *("resume", "run", "stopping", "string_hashes", "unloadable", "verified_files"),
         )
     ),

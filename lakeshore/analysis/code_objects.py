@@ -6,8 +6,6 @@ from operator import attrgetter
 from types import CodeType
 from typing import Any, Final
 
-from lakeshore.analysis.bytecode import all_codes
-
 _before_file: Final = attrgetter(
     "co_argcount", "co_posonlyargcount", "co_kwonlyargcount", "co_nlocals", "co_stacksize", "co_flags",
     "co_code", "co_consts", "co_names", "co_varnames",
@@ -35,28 +33,6 @@ def function_content(code: CodeType) -> tuple[Any, ...]:
     """
     content: tuple[Any, ...] = _hashed(code)
     return content
-
-
-def statement_content(code: CodeType) -> list[tuple[bytes, tuple[str, ...], list[object]]]:
-    """Return what determines a statement's behavior, in a form whose `repr` is equal in all processes.
-
-    Stored digests depend on this `repr`.
-    """
-    content = []
-    for each in all_codes(code):
-        constants = [_with_stable_repr(constant) for constant in each.co_consts]
-        content.append((each.co_code, each.co_names, constants))
-    return content
-
-
-def _with_stable_repr(constant: object) -> object:
-    if isinstance(constant, frozenset):  # its order differs between processes
-        return sorted(map(repr, constant))
-    if type(constant) is int:  # Python limits the number of decimal digits
-        return hex(constant)
-    if isinstance(constant, CodeType):  # it has its own entry, and its `repr` contains an address
-        return None
-    return constant
 
 
 def is_same_code(a: Any, b: Any) -> bool:

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from types import CodeType
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from lakeshore.analysis.bytecode import GLOBAL_LOADS, arguments_of, instructions, nested_codes
-
-_MORE_THAN_ASSIGNING: Final = frozenset({"FOR_ITER", "POP_TOP", "STORE_SUBSCR", "STORE_ATTR"})
-"""Instructions of a loop, of a discarded result, and of an assignment to a part of an object."""
 
 
 class Effects(NamedTuple):
@@ -20,27 +17,21 @@ class Effects(NamedTuple):
         The globals that the statement itself reads, and those that it assigns.
     later : frozenset of str
         The globals that the functions and classes within it read or assign.
-    only_assigns : bool
-        Whether its purpose is to assign variables, as opposed to a loop or a call for its side effects.
     """
 
     loads: frozenset[str]
     stores: frozenset[str]
     later: frozenset[str]
-    only_assigns: bool
 
 
 def effects_of(code: CodeType) -> Effects:
     """Return the effects of a statement that was compiled as a module."""
-    steps = instructions(code)
     inner = list(nested_codes(code))
     stores = frozenset(arguments_of([code], {"STORE_NAME", "STORE_GLOBAL"}))
-    does_more = any(step.opname in _MORE_THAN_ASSIGNING for step in steps)
     return Effects(
         loads=frozenset(arguments_of([code], GLOBAL_LOADS)),
         stores=stores,
         later=frozenset(arguments_of(inner, GLOBAL_LOADS | {"STORE_GLOBAL"})),
-        only_assigns=bool(stores) and not does_more,
     )
 
 

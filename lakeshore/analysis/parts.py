@@ -44,8 +44,6 @@ class Contents(NamedTuple):
         Quickly returns a hashable part of the data, which differs after most changes.
     address : callable, optional
         Returns a number that all views of the same memory have in common.
-    has_hidden_parts : callable, optional
-        Returns whether it refers to the objects that it was computed from, as a graph for gradients does.
     """
 
     size_bytes: Callable[[Any], float] | None = None
@@ -54,7 +52,6 @@ class Contents(NamedTuple):
     replace: Callable[[Any, Replace], None] | None = None
     sample: Callable[[Any], object] | None = None
     address: Callable[[Any], int] | None = None
-    has_hidden_parts: Callable[[Any], bool] | None = None
 
 
 CONTENTS: Final = Feature[Contents]("contents")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import linecache
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from types import CodeType
 
 from lakeshore.analysis.parsing import parse_source
@@ -37,24 +37,6 @@ def statements_of(code: CodeType) -> list[ast.stmt]:
     return found
 
 
-def functions_of(code: CodeType) -> list[Function]:
-    """Return the definition of a function. Lambdas that start on one line cannot be told apart."""
-    found: list[Function] = []
-    for statement in statements_in(code.co_filename):
-        if first_line_of(statement) <= code.co_firstlineno <= (statement.end_lineno or 0):
-            found += _functions_by_line(statement).get(code.co_firstlineno, ())
-    return found
-
-
-@functools.lru_cache(maxsize=256)  # a class is asked about each of its methods
-def _functions_by_line(statement: ast.stmt) -> dict[int, list[Function]]:
-    found: dict[int, list[Function]] = {}
-    for node in ast.walk(statement):
-        if isinstance(node, Function):
-            found.setdefault(first_line_of(node), []).append(node)
-    return found
-
-
 def first_line_of(node: ast.stmt | ast.expr) -> int:
     """Return the line on which a node starts, including its decorators."""
     return min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
@@ -67,11 +49,6 @@ def source_of(statement: ast.stmt, lines: list[str]) -> str:
     ]
     own[-1] = own[-1][: statement.end_col_offset]
     return b"".join(own)[statement.col_offset :].decode()
-
-
-def parents_in(trees: Iterable[ast.AST]) -> dict[ast.AST, ast.AST]:
-    """Return all nodes below the roots of some trees, each with its parent."""
-    return {child: node for tree in trees for node in ast.walk(tree) for child in ast.iter_child_nodes(node)}
 
 
 def last_name(node: ast.AST | None) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -15,14 +14,11 @@ from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
 from lakeshore.cells.own_modules import copied_globals
 from lakeshore.cells.pickling.input_digests import input_digest
-from lakeshore.cells.request import cell_of
 from lakeshore.errors import PickleRefused
-from lakeshore.notebook.job_refs import envelope_of
 from lakeshore.notebook.notes import listed
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.planes.contract import Plane
 from lakeshore.shipping.standby import source_of
-from lakeshore.wire.origin import Origin
 
 
 def require_consent(shell: Any, plane: Plane, id: str | None = None, *, is_given: bool) -> None:
@@ -68,22 +64,10 @@ def load_into(
 
     of_files = load_files(plane, id, check_trust, is_wanted=not names)  # first, as a variable may open one
     if names:
-        with _recorded(shell, plane, id, is_whole=False):
-            return _load_variables(shell, plane, id, check_trust, names, now=now) + of_files
-    with _recorded(shell, plane, id, is_whole=True), adopted_values(shell.user_ns, plane, id) as adopted:
+        return _load_variables(shell, plane, id, check_trust, names, now=now) + of_files
+    with adopted_values(shell.user_ns, plane, id) as adopted:
         lines = _load_variables(shell, plane, id, check_trust, names, now=now) + adopted
     return lines + of_files + overwritten_notes(plane, id)
-
-
-def _recorded(
-    shell: Any, plane: Plane, id: str, *, is_whole: bool
-) -> contextlib.AbstractContextManager[None]:
-    """Record a load in the kernel's history, from which a later sweep starts."""
-    envelope = envelope_of(plane, id)
-    if envelope is None:
-        return contextlib.nullcontext()
-    swept = {each["path"][0] for each in envelope.cfg.get("grid", {}).values()} if is_whole else set()
-    return session_of(shell).lineage.loading(Origin.of(envelope), cell_of(envelope), swept)
 
 
 def _load_variables(
@@ -104,6 +88,7 @@ def _load_variables(
         if namespace.get(name, value) is not value
     }
     copied_globals.assign(loaded.values, namespace)
+    session_of(shell).light.note_assigned(loaded.values)
     line = f"loaded {listed(loaded.values) or 'no variables'} from job {id}"
     if loaded.snapshot is not None:
         line += f", as of its {loaded.snapshot}"
@@ -139,7 +124,7 @@ def load_on_click(shell: Any, plane: Plane, id: str) -> list[str]:
 
     try:
         # A front end may deliver a click in another thread, which must not update objects that a cell uses.
-        if session_of(shell).lineage.is_in_statement and BackgroundLoad.of(shell, plane, id) is not None:
+        if session_of(shell).light.is_in_statement and BackgroundLoad.of(shell, plane, id) is not None:
             return ["not loaded, because a cell is running. Click again when it has finished"]
         notes = [] if source_of(plane) is None else bring_back_all(plane, [id])
         return load_into(shell, plane, id, check_trust, now=True) + notes

@@ -14,14 +14,10 @@ from lakeshore.analysis.object_graph import is_text, reachable
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.request import Cell
 from lakeshore.shipping.own_folders.paths import in_tree, own_path
-from lakeshore.tracking import network
 from lakeshore.tracking.accesses import LONGEST_PATH
 from lakeshore.tracking.places import Places
 
 _MOST_OBJECTS: Final = 3000
-_SCRIPT: Final = re.compile(r"run_cell_magic\('(bash|sh|script)'")
-_TIMES: Final = re.compile(r"\bst_([mc]time|size)|\bls +-\w*t")
-"""Code that asks for the times or sizes of files, other than through `os.path`."""
 _PARENT: Final = re.compile(r"\b(cwd|getcwd|resolve|absolute)\(\)\.parent|\bpardir\b|dirname\(os\.getcwd")
 """Code that leaves the project without naming the directory above it."""
 
@@ -32,17 +28,11 @@ class InferredInputs:
 
     Attributes
     ----------
-    hosts : set of str
-        The hosts of the URLs in the cell's own code and variables, which C code may read.
-    uses_times : bool
-        Whether the code asks for the times or sizes of files.
     texts : set of str
         The strings and paths in the variables.
     """
 
     places: Places
-    hosts: set[str] = field(default_factory=set)
-    uses_times: bool = False
     texts: set[str] = field(default_factory=set)
 
 
@@ -51,10 +41,6 @@ def infer_inputs(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
     of_store = cell.get("own_files", ())
     inferred = InferredInputs(Places(os.getcwd(), (*of_store, *map(in_tree, of_store))))  # noqa: PTH109 - a string is needed
     inferred.places.add(map(own_path, cell["texts"]))
-    inferred.hosts = network.data_hosts_in(cell["texts"])
-    if _SCRIPT.search(cell["code"]):  # its shell gets it on standard input
-        inferred.hosts |= network.hosts_of_script(cell["texts"])
-    inferred.uses_times = bool(_TIMES.search(cell["code"]))
     texts = inferred.texts = {os.pardir} if _PARENT.search(cell["code"]) else set()
     variables = variables_in(namespace)
     variables.pop("_dh", None)  # IPython's history of directories, which would add the project's parent
@@ -63,7 +49,6 @@ def infer_inputs(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
             texts.add(str(value))
         elif type(value) is CodeType:
             texts |= bytecode.string_literals(value)
-            inferred.uses_times |= any(map(_TIMES.match, bytecode.identifiers(value)))
         elif issubclass(type(value), ModuleType) and modules.is_own(value):
             names = modules.namespace_of(value)
             texts.update(

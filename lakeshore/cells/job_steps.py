@@ -33,7 +33,7 @@ from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.replay import run_earlier
-from lakeshore.cells.request import HELD_FORMAT, Cell, has_module_places, sources_of
+from lakeshore.cells.request import HELD_FORMAT, Cell, sources_of
 from lakeshore.cells.resident import live_objects
 from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.job_variables import JobVariables, defining
@@ -64,9 +64,9 @@ from lakeshore.shipping.job_imports import importing
 from lakeshore.shipping.manifest import modules_in
 from lakeshore.shipping.moved_values import with_paths_of_host
 from lakeshore.shipping.own_folders.paths import own_move, shared_path
-from lakeshore.tracking import accesses, network
+from lakeshore.tracking import accesses
 from lakeshore.tracking.observer import observing
-from lakeshore.tracking.patches import reporting_entropy, reporting_looks
+from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import FileUse
 from lakeshore.wire.content import Split
@@ -92,13 +92,11 @@ def run_steps(parts: list[Any], cell: Cell, result: str | None, sink: Sink) -> A
         _own_modules(request),
         lending.in_job([cell["code"], *(source.text for source in sources_of(cell).values())]),
         reporting_looks(),
-        reporting_entropy(),
     ):
         shell = job_shell()
         with shell.fresh_names() as namespace, recording(shell, is_kernel=False):
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
             table.is_for_old_kernel = "resident" not in cell
-            table.has_module_places = has_module_places(cell)
             sink.on_deletion(partial(_free_deleted, table_of([], table)))
             variables = JobVariables(
                 live_objects.current, request, table, run.invocation_id or "", sink.content.open
@@ -329,21 +327,18 @@ def _execute(
     lookups = LookupWatch(cell.get("lookups"), table.namespace)
     with accesses.unobserved(), without_collections():
         inferred = infer_inputs(cell, table.namespace)
-        reads = Reads(
-            write_uses, inferred.places.files | inferred.places.missing, uses_times=inferred.uses_times
-        )
+        reads = Reads(write_uses, inferred.places.files | inferred.places.missing)
     modules = ModuleUse(cell, table, sink, reads)
-    for name in _edited_libraries(cell):
-        reads.note_unverified(f"the edited package {name}")
-        notes.append(f"the package {name} was edited while the job was queued, and the job used that edit")
-    for host in inferred.hosts:
-        reads.note_unverified(network.phrase_for(host))
+    notes += [
+        f"the package {name} was edited while the job was queued, and the job used that edit"
+        for name in _edited_libraries(cell)
+    ]
     # A cancellation during the restoration stores nothing, since only some variables may have been restored.
     with (
         with_paths_of_host(shell),
         observing(reads, inferred.places),
         _resumable(shell, cell, variables, sink, reads, snapshot) as session,
-        lending.borrowing(table.numbers, reads),
+        lending.borrowing(table.numbers),
         contextlib.nullcontext() if own is None else own.following(reads, cell["texts"]),
         lookups.watching(),
         modules.watching(shell),
@@ -405,10 +400,6 @@ def _execute(
     _add_execution(ending, shell, cell)
     if _is_beside_kernel(cell):
         _add_paths(ending, before)
-    ending["is_observed"] = True
-    ending["has_editable_versions"] = True
-    ending["has_commands"] = reads.has_commands
-    ending["has_entropy"] = reads.has_entropy
     with accesses.unobserved():
         write_uses(reads.rest())
     process = Process(len(table.objects), partial(live_objects.current.keep_unstored, table))

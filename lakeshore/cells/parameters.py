@@ -56,7 +56,7 @@ def parameters_of(cell: Cell, namespace: Mapping[str, Any], outdated: Collection
     parameters: dict[str, Any] = {}
     with tolerating("record the parameters of the cell"):
         tree = _code_of(cell["code"])
-        names = set(cell["firm"]) - set(outdated) - set(cell["identity"].get("timers", ()))
+        names = set(cell["firm"]) - set(outdated)
         found: dict[Path, Any] = {}
         for name in sorted(names):
             if name in namespace and not name.startswith("_"):

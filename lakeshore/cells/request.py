@@ -39,28 +39,15 @@ class GeneratorIdentity(NamedTuple):
 
 
 class VariableIdentity(TypedDict):
-    """The digest of a value and, if the kernel has recorded it, how the value was computed.
+    """The digests of a value.
 
     Attributes
     ----------
-    origin, history : bytes
-        Those of its `cell_jobs.reuse.derivations.Entry` and `Trace`.
-    files : dict
-        The files that it may have been computed from; see `cell_jobs.reuse.read_files`. Old kernels omit it.
-    shapes : bytes
-        A digest of `Trace.shapes`. Old kernels omit it too.
-    drawn : bool
-        Whether it depends on unseeded random numbers, and on nothing else that was not recorded.
     held : bytes
         If its value is that of held groups, whether fetched or not, a digest of their contents or versions.
     """
 
     content: bytes
-    origin: NotRequired[bytes]
-    history: NotRequired[bytes]
-    files: NotRequired[dict[str, list[Any]]]
-    shapes: NotRequired[bytes]
-    drawn: NotRequired[bool]
     held: NotRequired[bytes]
 
 
@@ -71,8 +58,6 @@ class CellIdentity(TypedDict):
     ----------
     variables : dict
         The variables and the user's modules that are sent, by their names in the parcel.
-    sources : dict
-        The digests of the variables from which random inputs were drawn.
     environment : dict
         The values of environment variables. A possible credential has a digest instead.
     modules, versions : dict
@@ -90,24 +75,13 @@ class CellIdentity(TypedDict):
         The digest of each library setting that counts as an input.
     generators : dict
         A `GeneratorIdentity` for each library.
-    beside : dict
-        The origin of each variable that is stored only because it shares random numbers with the inputs.
-    related : dict
-        The identities of those variables. Old kernels omit this and the next two.
-    uses_date : bool
-        Whether the cell uses the date or the time for more than measuring durations.
-    timers : list of str
-        The variables that hold a reading of a clock, from which the cell only measures durations.
     references : dict
         `Packer.references`. It tells ``rows[0]`` from ``rows[1]`` if they are equal. Old kernels omit it.
     shipment : dict
         The files that are sent to the host of an agent.
-    repeats : str
-        If the cell runs again although its inputs are unchanged, the id of the first job with these inputs.
     """
 
     variables: dict[str, VariableIdentity]
-    sources: dict[str, bytes]
     environment: dict[str, str | bytes | None]
     modules: dict[str, bytes]
     used_modules: NotRequired[dict[str, bytes]]
@@ -117,13 +91,8 @@ class CellIdentity(TypedDict):
     versions: dict[str, str]
     settings: dict[str, bytes]
     generators: dict[str, list[Any]]
-    beside: dict[str, bytes]
-    related: NotRequired[dict[str, VariableIdentity]]
-    uses_date: NotRequired[bool]
-    timers: NotRequired[list[str]]
     references: NotRequired[dict[str, bytes]]
     shipment: NotRequired[SentFiles]
-    repeats: NotRequired[str]
 
 
 class Snapshots(TypedDict):
@@ -304,16 +273,6 @@ class Cell(TypedDict):
     lookups: NotRequired[Lookups]
     has_owner: NotRequired[bool]
     replay: NotRequired[Replay]
-
-
-def replay_digest(cell: Cell) -> bytes | None:
-    """Return what identifies the statements that precede a cell in its job, if there are any."""
-    return cell["replay"]["digest"] if "replay" in cell else None
-
-
-def has_module_places(cell: Cell) -> bool:
-    """Return whether a cell's kernel sends and loads the whole state of modules, unlike earlier releases."""
-    return "used_modules" in cell["identity"]
 
 
 def cell_of(envelope: wire.Envelope) -> Cell | None:

@@ -189,6 +189,8 @@ def _bind_values(command: str, words: list[str]) -> list[str]:
     while rest:
         word = rest.pop(0)
         if command not in ("cancel", "requeue", "connect", "kernel"):  # these have their own --queue flag
+            if out[-1:] == ["--attach"] and word.partition("=")[0] == "--queue":
+                rest.append(out.pop())  # it would take the queue for its job
             word = word.removeprefix("--queue=")
             if word == "--queue":
                 continue

@@ -17,7 +17,6 @@ from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_loca
 
 from lakeshore import settings
 from lakeshore.base.large_imports import importing
-from lakeshore.cell_jobs.client.observing import observes_all
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.debugging import restore_debugger, watch_debugger
 from lakeshore.errors import Detached, LakeshoreError
@@ -201,10 +200,7 @@ def _start_worker_early(options: argparse.Namespace) -> None:
 
 def load(ipython: Any) -> None:
     """Register the magics and the completer in a shell, replacing any earlier registration."""
-    is_full = observes_all(ipython)
     _remove(ipython)
-    if is_full:
-        session_of(ipython).observe_all()
     magics = LakeshoreMagics(ipython)
     ipython.register_magics(magics)
     completion.matchers_of(ipython).append(magics.matcher)

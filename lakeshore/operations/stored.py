@@ -103,12 +103,6 @@ class Ending(TypedDict, total=False):
         The results that are not in the parcel. Old workers omit it.
     unused, missed : list of str
         The spare variables that it has not looked up, and the variables that it has looked up in vain.
-    is_observed : bool
-        Whether its uses of files include those of C code and programs. Old workers omit it.
-    has_editable_versions : bool
-        Whether it ran the submitted version of editable packages. Old workers omit it.
-    has_commands, has_entropy : bool
-        Those of `lakeshore.tracking.reads.Reads`. Old workers omit them.
     is_partial : bool
         Whether large results were left out, because the store could not take them.
     """
@@ -133,10 +127,6 @@ class Ending(TypedDict, total=False):
     resided: Resided
     unused: list[str]
     missed: list[str]
-    is_observed: bool
-    has_editable_versions: bool
-    has_commands: bool
-    has_entropy: bool
     is_partial: bool
 
 

@@ -7,21 +7,18 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.protocol import Route
 
-READ: Final = Route("POST", "/v1/agent/files/read", extension=True, later=True)
-CHANGED: Final = Route("POST", "/v1/agent/files/changed", extension=True, later=True)
-CHECK: Final = Route("POST", "/v1/agent/files/check", extension=True, later=True)
-OWN: Final = Route("POST", "/v1/agent/files/own", extension=True, later=True)
+READ: Final = Route("POST", "/v1/agent/files/read", extension=True)
+CHANGED: Final = Route("POST", "/v1/agent/files/changed", extension=True)
+OWN: Final = Route("POST", "/v1/agent/files/own", extension=True)
 BATCH_BYTES: Final = 8 * 1024 * 1024
 """The most data that one request may read."""
-MISSING: Final = "missing"
-"""The finding for a path that a job used, and that the host does not have."""
 _SEARCH_SECONDS: Final = 300.0
 """The time that an agent gets to list or hash a data set."""
 
@@ -94,18 +91,6 @@ class AgentFiles:
             "files"
         ]
         return files
-
-    def check(self, id: str, copies: Iterable[str]) -> dict[str, str]:
-        """Return the finding for each path that is no longer as a job used it.
-
-        Parameters
-        ----------
-        copies : iterable of str
-            The names of the files that a new job would find in its directory because they are sent. The
-            name of a directory ends with a slash.
-        """
-        findings = self._search(CHECK, {"id": id, "copies": list(copies)})["findings"]
-        return {os.fsdecode(path): finding for path, finding in findings}
 
     def own(self, id: str, *, load: bool) -> OwnFiles:
         """Compare the directory of a sweep with a job's own files. With `load`, it gets them first."""

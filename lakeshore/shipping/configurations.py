@@ -38,15 +38,6 @@ def read_small(path: Path) -> str:
         return ""
 
 
-def paths_in(path: Path) -> set[str]:
-    """Return the strings in a small text file that may be paths."""
-    text = read_small(path)
-    if is_configuration(path.name):
-        return values_in(text)
-    inside = (word for word in paths_among_words(text) if ".." not in word)
-    return set(sorted(inside)[:_MOST_PATHS])
-
-
 def values_in(text: str) -> set[str]:
     """Return the values in a configuration of any format."""
     values = set()

@@ -40,7 +40,6 @@ Access = Literal[
     "argument",
     "database",
     "outside",
-    "entropy",
     "setting",
     "import's setting",
 ]
@@ -49,7 +48,7 @@ Access = Literal[
 ``look`` checks whether a file exists, and ``time`` asks when it was changed. ``name`` expands a path, which
 pandas, pyarrow and polars do before they open it in C. ``argument`` is an existing file that a command names.
 ``database`` precedes the ``read`` of a SQLite file that may also be written. ``outside`` is an input that is
-not a file: the network, another program, a job, or `input`. ``entropy`` takes random bytes from the system.
+not a file: the network, another program, a job, or `input`.
 ``setting`` sets an environment variable, and ``import's setting`` does so during an import."""
 Listener = Callable[[Access, str], None]
 """Receives the kind of an access, and the path, the event or the environment variable that it concerns."""

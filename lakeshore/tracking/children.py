@@ -1,4 +1,4 @@
-"""Collect what the Python processes that a cell starts or forks report about their files and connections."""
+"""Collect what the Python processes that a cell starts or forks report about their files."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Children:
 
     def reports(self) -> Iterator[tuple[str, str]]:
         """Yield the kind and the subject of each new report. The kinds include those of `Access`."""
-        while piece := os.read(self._file, _PIECE_BYTES):
+        while self._file >= 0 and (piece := os.read(self._file, _PIECE_BYTES)):
             fields = (self._unfinished + piece).split(b"\0")
             n_complete = (len(fields) - 1) // 2 * 2
             self._unfinished = b"\0".join(fields[n_complete:])
@@ -64,7 +64,8 @@ class Children:
 
     def close(self) -> None:
         """Stop the reports, and restore the environment."""
-        os.close(self._file)
+        file, self._file = self._file, -1  # its number may soon be that of another file
+        os.close(file)
         self._path.unlink(missing_ok=True)
         for name in ("PYTHONPATH", sitecustomize.VARIABLE):
             if name in os.environ:

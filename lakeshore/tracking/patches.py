@@ -1,4 +1,4 @@
-"""Patch the functions that use a file or the system's entropy without raising an audit event.
+"""Patch the functions that use a file without raising an audit event.
 
 The replacements report to the listeners of `lakeshore.tracking.accesses`, and otherwise only call the
 original. A replacement that other code has kept, for example with ``from os.path import exists``, therefore
@@ -11,7 +11,6 @@ import contextlib
 import functools
 import genericpath
 import os
-import random  # noqa: TID251 - to observe its seeding
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,7 +18,7 @@ from typing import Any, Final
 
 from lakeshore.base import posix
 from lakeshore.base.locks import RLock
-from lakeshore.base.patching import Patches, Wrapper
+from lakeshore.base.patching import Patches
 from lakeshore.tracking import accesses
 from lakeshore.tracking.accesses import Access
 
@@ -98,25 +97,8 @@ def _report_look(access: Access, original: Callable[..., Any], given: Any) -> No
             accesses.report(access, path)
 
 
-def _add_entropy(patches: Patches) -> None:
-    wrap = functools.partial(_Entropy, public_name="os:urandom")
-    _patch(patches, random, "_urandom", wrap)  # `numpy.random.default_rng()` takes its seed from here
-    _patch(patches, os, "urandom", wrap)  # and `uuid.uuid4()` from here
-
-
-class _Entropy(Wrapper):
-    """A wrapper for `os.urandom` that reports each call."""
-
-    def __call__(self, size: int, /) -> Any:
-        with contextlib.suppress(Exception):  # an error here would be raised by the user's call
-            accesses.report("entropy", "")
-        return self.__wrapped__(size)
-
-
 reporting_looks: Final = _SharedPatches(_add_looks).applied
 """Returns a context that reports the checks of files through `os.path` and `Path`.
 
 Enter it before loading the code to observe, which may hold these functions in its globals.
 """
-reporting_entropy: Final = _SharedPatches(_add_entropy).applied
-"""Returns a context that reports the calls of `os.urandom`."""

@@ -22,11 +22,10 @@ from lakeshore.tracking.stamps import is_clutter
 
 _MOST_WORDS: Final = 2000
 _MOST_ENTRIES: Final = 2_000_000
-"""The number of directory entries that one walk may list. Listings are kept for the next cell."""
+"""The number of directory entries that one walk may list."""
 _SEPARATORS: Final = re.compile(r"""[\s='"<>|;,()]+""", re.ASCII)
 _COMPUTED: Final = re.compile(r"[*?{%$\[]")
 _FILE_NAME: Final = re.compile(r"[\w./~-]*\w\.[A-Za-z]\w{0,11}")
-_PATTERN: Final = re.compile(r"[\w./~*?-]*[*?][\w.*?-]*")
 ENVIRONMENTS: Final = frozenset({"pyvenv.cfg", "conda-meta"})
 """The entries by which a directory is a Python environment."""
 
@@ -45,8 +44,6 @@ class Places:
         The directories and files that exist and are named.
     missing : set of str
         The named files that do not exist.
-    patterns : set of str
-        Glob patterns.
     """
 
     project: str
@@ -54,7 +51,6 @@ class Places:
     folders: set[str] = field(default_factory=set)
     files: set[str] = field(default_factory=set)
     missing: set[str] = field(default_factory=set)
-    patterns: set[str] = field(default_factory=set)
 
     def add(self, texts: Iterable[str]) -> None:
         """Add what these strings name, as a whole or in one of their words."""
@@ -87,8 +83,6 @@ class Places:
         elif "://" not in word:
             if _FILE_NAME.fullmatch(word):
                 self.missing.add(path)
-            elif _PATTERN.fullmatch(word) and any(map(str.isalpha, word)):
-                self.patterns.add(path.replace("[", "[[]"))  # the project's name may have a bracket
             # The rest of the path may be computed, or the job may create it.
             start = _COMPUTED.split(word)[0]
             if os.sep in start:
@@ -124,21 +118,16 @@ def is_shared(folder: str) -> bool:
 
 
 class Listing(NamedTuple):
-    """The names in a directory, without those that `is_clutter` accepts. `links` are links to files."""
+    """The names in a directory, without those that `is_clutter` accepts."""
 
     files: list[str]
     folders: list[str]
-    links: list[str]
-    has_code: bool
-
-
-_listings: dict[str, tuple[FileVersion, Listing]] = {}
 
 
 def walk(
-    roots: Iterable[str], places: Places, enter: Callable[[str, Listing], bool], *, seconds: float = 2.0
+    roots: Iterable[str], places: Places, visit: Callable[[str, Listing], None], *, seconds: float
 ) -> list[str]:
-    """Call `enter` for each directory, nearest first. Return those that it rejects, or that exceed a limit.
+    """Call `visit` for each directory, nearest first. Return those that exceed a limit.
 
     The walk follows symbolic links, since a project's ``data`` often is one. It skips Python environments.
     """
@@ -154,27 +143,20 @@ def walk(
             if (version.device, version.inode) in seen or not places.includes(folder):
                 continue
             seen.add((version.device, version.inode))
-            known, listing = _listings.get(folder, (None, None))
-            if listing is None or known != version:
-                is_settled = version.is_settled()
-                with os.scandir(folder) as entries:
-                    found = list(islice(entries, max(room, 0)))
-                room -= len(found)
-                if room <= 0:
-                    skipped.append(folder)
-                    continue
-                listing = _listing_of(found, is_project=folder == places.project)
-                if is_settled:
-                    _listings[folder] = version, listing
-            if enter(folder, listing):
-                waiting += (f"{folder}{os.sep}{name}" for name in listing.folders)
-            else:
+            with os.scandir(folder) as entries:
+                found = list(islice(entries, max(room, 0)))
+            room -= len(found)
+            if room <= 0:
                 skipped.append(folder)
+                continue
+            listing = _listing_of(found, is_project=folder == places.project)
+            visit(folder, listing)
+            waiting += (f"{folder}{os.sep}{name}" for name in listing.folders)
     return [*skipped, *waiting]
 
 
 def _listing_of(entries: list[os.DirEntry[str]], *, is_project: bool) -> Listing:
-    listing = Listing([], [], [], has_code=any(entry.name.endswith(".py") for entry in entries))
+    listing = Listing([], [])
     if not is_project and any(entry.name in ENVIRONMENTS for entry in entries):
         return listing
     for entry in entries:
@@ -184,6 +166,4 @@ def _listing_of(entries: list[os.DirEntry[str]], *, is_project: bool) -> Listing
             listing.folders.append(entry.name)
         elif entry.is_file():
             listing.files.append(entry.name)
-            if entry.is_symlink():
-                listing.links.append(entry.name)
     return listing

@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import contextlib
-import glob
 import os
 import stat
 from collections.abc import Iterator, Mapping
-from itertools import islice
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from blake3 import blake3
 
 from lakeshore.base.file_version import FileVersion
 
-UseKind = Literal[
-    "read", "exists", "output", "changing", "maybe", "pattern", "tree", "ambiguous", "unverified", "unused"
-]
+UseKind = Literal["read", "exists", "output", "changing", "maybe", "unused"]
 
 _DIGEST_BYTES: Final = 16
 _PIECE_BYTES: Final = 1 << 16
 """A larger buffer would be mapped and unmapped for each read, which takes longer than a small file does."""
-_MOST_MATCHES: Final = 100_000
 _NO_FILE: Final = (OSError, ValueError)
 """The errors for a missing file, and for a text with a character that no path can have."""
 
@@ -85,12 +80,6 @@ def time_stamp_of(path: str) -> Stamp | None:
     return Stamp(*FileVersion.of(found).portable, None)
 
 
-def is_unchanged(path: str, stamp: Stamp) -> bool:
-    """Return whether a path exists, and still has the size and the time of a stamp."""
-    now = stamp_of(path)
-    return now is not None and now.has_size_and_time_of(stamp)
-
-
 def has_digest_of(path: str, stamp: Stamp) -> bool:
     """Return whether a path has the content of a stamp. A file that has grown is not read."""
     now = stamp_of(path, hashed_bytes=stamp.size_bytes)
@@ -107,14 +96,8 @@ def names_in(folder: str) -> list[str]:
     return [name for name in os.listdir(folder) if not is_clutter(name)]  # noqa: PTH208 - see `stamp_of`
 
 
-def matches_of(pattern: str) -> list[str]:
-    """Return the paths that a glob pattern matches, without the clutter."""
-    found = islice(glob.iglob(pattern), _MOST_MATCHES)  # noqa: PTH207 - the pattern is absolute
-    return [path for path in found if not is_clutter(path.rpartition(os.sep)[2])]
-
-
 def stamp_of_names(names: list[str]) -> Stamp:
-    """Return the stamp of a directory or a pattern that has these names."""
+    """Return the stamp of a directory that has these names."""
     listing = os.fsencode("\0".join(sorted(names)))
     return Stamp(0, None, blake3(listing).digest(_DIGEST_BYTES))
 
@@ -178,26 +161,19 @@ class FileUse(NamedTuple):
     ``"output"``      It wrote the file without reading it first.                  ``{"output": [...]}``
     ``"changing"``    It has started to write the file, and has not finished.      ``None``
     ``"maybe"``       C code or another program may have read the file.            ``"maybe ..."``
-    ``"pattern"``     They may have expanded this glob pattern.                    ``"pattern ..."``
-    ``"tree"``        They may have read anything below this directory.            ``"tree ..."``
-    ``"ambiguous"``   The file changed meanwhile, and it may have been an input.   ``"ambiguous"``
-    ``"unverified"``  The path is a phrase for an input such as the network.       ``"unverified"``
     ``"unused"``      This withdraws an earlier report.                            ``"unused"``
     ================  ===========================================================  ======================
 
-    Earlier releases read every string as ``"exists"``, but fail on any other new form.
+    Stored jobs may have further kinds, which are read as ``"unused"``.
 
     Attributes
     ----------
     stamp : Stamp or None
-        The state of the file, or of the pattern's matches. None if there was no file, and for other kinds.
-    period : tuple of int
-        For a tree, when the job started and ended, in nanoseconds. While it runs, both are its start.
+        The state of the file. None if there was no file, and for other kinds.
     """
 
     kind: UseKind
     stamp: Stamp | None = None
-    period: tuple[int, int] = (0, 0)
 
     def to_stored(self) -> Any:
         """Return the stored form. It contains lists, because the wire format keeps tuples distinct."""
@@ -207,8 +183,6 @@ class FileUse(NamedTuple):
             return {"output": list(self.stamp or ())}
         if self.kind == "changing":
             return None
-        if self.kind == "tree":
-            return f"tree {self.period[0]} {self.period[1]}"
         if self.stamp is None:
             return self.kind
         size_bytes, modified_ns, digest = self.stamp
@@ -226,8 +200,8 @@ class FileUse(NamedTuple):
         if isinstance(stored, list):
             return cls("read", Stamp(*stored) if stored else None)
         kind, *fields = stored.split(" ")
-        if kind == "tree":
-            return cls(kind, period=(int(fields[0]), int(fields[1])))
+        if kind not in get_args(UseKind):
+            return cls("unused")
         if not fields:
             return cls(kind)
         size, modified, digest = fields

@@ -1,4 +1,4 @@
-"""Report audit events from wrappers, so that a kernel which only submits needs no audit hook.
+"""Report audit events from wrappers, so that a plain kernel needs no audit hook.
 
 Python cannot remove an audit hook, and even an empty one slows down every call of `id`. A wrapper can be
 removed again, but it misses the calls of C code, and those through a reference that is no global of a module.
@@ -297,7 +297,8 @@ _avoiding: Final[set[object]] = set()
 def instead_of_hook() -> Iterator[None]:
     """Let the other functions of this module use wrappers during the block, instead of the audit hook."""
     # A worker's patch for its GPUs recognizes its caller, so no wrapper may come between the two.
-    if os.putenv is not _globals_of(os.name)["putenv"] and type(os.putenv) is not _Reporting:
+    is_patched = os.putenv is not _globals_of(os.name)["putenv"] and type(os.putenv) is not _Reporting
+    if is_patched or accesses.has_hook():
         yield
         return
     block = object()
@@ -315,8 +316,10 @@ def avoids_hook() -> bool:
 
 
 def watching_settings(listener: accesses.Listener) -> AbstractContextManager[None]:
-    """Act like `accesses.watching`, but report at least the environment variables and the entropy."""
-    return accesses.receiving(listener) if _avoiding else accesses.watching(listener)
+    """Act like `accesses.watching`, but report at least the environment variables."""
+    if not _avoiding:
+        accesses.install_hook()
+    return accesses.receiving(listener)
 
 
 @contextlib.contextmanager

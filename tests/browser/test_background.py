@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from tests.browser.conftest import wait_for_text
 from tests.browser.test_notices import RECORD, shown
-from tests.browser.test_run import DATA, EVALUATION, MODEL, TRAINING, Project, project  # noqa: F401 - a fixture
+from tests.browser.test_run import DATA, EVALUATION, MODEL, TRAINING, Project, answer, project  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - as above
 
@@ -38,6 +38,7 @@ def test_a_training_runs_in_the_background_through_a_restart_and_a_click_loads_i
     wait_for_text(reader, "a background job that may change `model`")
 
     project.restart_and_run_all()
+    answer(training, "y")
     wait_for_text(training, "attached to job")
     wait_for_text(training, "epoch 2: loss")
     lab.wait_idle()

@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.conftest import under_load
-from tests.browser.test_run import Project, project
+from tests.browser.test_run import Project, answer, project
 
 __all__ = ["project"]
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
@@ -64,7 +64,8 @@ def test_a_sweep_shows_its_live_table_is_extended_and_gives_its_best_model(proje
         re.compile("2 of 2 finished|2 succeeded|succeeded 2"), timeout=patience
     )
 
-    front.run(3)
+    front.start(3)
+    assert "2 combinations of this sweep ran before" in answer(front.output(3), "y")
     expect(front.output(3)).to_contain_text("2 of 3 combinations")
     expect(front.output(3)).to_contain_text(
         re.compile("3 of 3 finished|3 succeeded|succeeded 3"), timeout=patience

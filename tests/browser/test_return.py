@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.conftest import wait_for_text
-from tests.browser.test_run import STATUS, Project, job_in, project
+from tests.browser.test_run import STATUS, Project, answer, job_in, project
 
 __all__ = ["project"]
 
@@ -19,8 +19,6 @@ MIRROR = ".lakeshore-cell"
 WIDGET = "application/vnd.jupyter.widget-view+json"
 SETUP = """\
 from IPython.display import HTML
-import lakeshore.cell_jobs.reuse.earlier_cells
-lakeshore.cell_jobs.reuse.earlier_cells.WORTH_ASKING_SECONDS = 0
 losses = []
 
 def wait_for(name):
@@ -64,14 +62,6 @@ def come_back(project: Project, index: int) -> Any:
 
 def epochs_in(output: Any) -> list[int]:
     return [int(n) for n in re.findall(r"epoch (\d): loss", output.inner_text())]
-
-
-def answer(output: Any, text: str) -> str:
-    """Answer the cell's question, and return it."""
-    question = output.locator(".jp-Stdin-prompt").inner_text()
-    output.locator(".jp-Stdin-input").fill(text)
-    output.locator(".jp-Stdin-input").press("Enter")
-    return str(question)
 
 
 @pytest.mark.variants("lab")

@@ -70,6 +70,14 @@ print(f"trained: {accuracy > 0.95}, steps: {steps}")
 """
 
 
+def answer(output: Any, text: str) -> str:
+    """Answer the cell's question, and return it."""
+    question = output.locator(".jp-Stdin-prompt").inner_text()
+    output.locator(".jp-Stdin-input").fill(text)
+    output.locator(".jp-Stdin-input").press("Enter")
+    return str(question)
+
+
 class Project:
     """A notebook with a store of its own, and the files by which its `pause()` waits for the test."""
 
@@ -151,6 +159,7 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
 
     project.kill_kernel(pid)
     project.restart_and_run_all()
+    assert "differ now: `model`, `optimizer`" in answer(training, "y")
     training.locator(STATUS, has_text=f"attached to job {job} from").wait_for()
     wait_for_text(training, "epoch 2: loss")
     project.go()

@@ -11,8 +11,7 @@ from differential.projects import Project
 WRONG = "wrong"
 REUSED = "reused"
 RUN_AGAIN = "run again"
-NOT_REUSED = "run again without an edit"
-NEEDLESS = "run again after an unrelated edit"
+NOT_REUSED = "run again despite --attach"
 FAILURES = (NOT_REUSED, WRONG)
 
 
@@ -27,9 +26,6 @@ class Result(NamedTuple):
 
 def run_case(seed, samples):
     """Run the case of a seed in a temporary directory."""
-    os.environ.pop("LAKESHORE_NO_INOTIFY", None)
-    if seed % 2:
-        os.environ["LAKESHORE_NO_INOTIFY"] = "1"
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
         root = Path(name).resolve()
         os.environ["IPYTHONDIR"] = str(root / "ipython")
@@ -70,6 +66,7 @@ class Case:
         self.edit = self.project.choose_edit()
         self.differences = []
         self._root = root
+        self._attaches = False
         self._plain = World(root / "plain", self.project, is_plain=True)
         self._ours = World(root / "ours", self.project, is_plain=False)
 
@@ -78,6 +75,8 @@ class Case:
         project = self.project
         edit = self.edit
         is_undone = edit.kind == "cell" and not project.growing and project.random.random() < 0.5
+        # Nobody can answer a question here, so each cell runs again unless it attaches.
+        self._attaches = edit.kind == "none" and not project.undoes_outputs
         with forks.worker(self._root / "home", n_kernels=2 + is_undone):
             self._compare(project.cells, {})
             appended = self._plain.files()
@@ -96,6 +95,8 @@ class Case:
             return
         expected = self._plain.run_all(cells)
         assert not expected.has_failed, f"the generated notebook is invalid:\n{expected.output}"
+        if self._attaches:
+            cells = [cell.replace(forks.RUN, forks.RUN.replace("\n", " --attach\n")) for cell in cells]
         actual = self._ours.run_all(cells)
         files = self._plain.files()
         if actual.jobs[:1] == self._ours.sessions[0].jobs[:1]:
@@ -107,11 +108,9 @@ class Case:
         if self.differences:
             return WRONG
         first, second, *_ = self._ours.sessions
-        if first.jobs == second.jobs:
-            return REUSED
-        if self.project.undoes_outputs or self.project.only_runs_commands:
-            return RUN_AGAIN
-        return {"none": NOT_REUSED, "unrelated": NEEDLESS}.get(self.edit.kind, RUN_AGAIN)
+        if self._attaches:
+            return REUSED if first.jobs == second.jobs else NOT_REUSED
+        return RUN_AGAIN if set(first.jobs).isdisjoint(second.jobs) else WRONG
 
     def describe(self):
         """Return the notebook, the edit, the output of the last kernel, and what is wrong."""

@@ -162,7 +162,7 @@ def _run_all(folder, cells, expressions, is_plain):
             if not shell.run_cell(cell, store_history=True).success:
                 session.has_failed = True
                 break
-            if cell.startswith(RUN):
+            if cell.startswith(RUN.strip()):
                 session.jobs.append(shell.user_ns["_lakeshore"])
         session.values = dict(zip(expressions, map(repr, shell.user_ns.get("report", ())), strict=False))
         sys.stdout.flush()

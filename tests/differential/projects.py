@@ -102,8 +102,6 @@ class Project:
         The files to which each run of the job appends.
     undoes_outputs : bool
         Whether a plain cell removes or resets what the job wrote, so that the job cannot be reused.
-    only_runs_commands : bool
-        Whether it reads through a program and writes no file, so that its short job may run again.
     """
 
     def __init__(self, seed, samples):
@@ -111,7 +109,6 @@ class Project:
         self.expressions = ["total"]
         self.growing = set()
         self.undoes_outputs = False
-        self.only_runs_commands = False
         self._samples = samples
         self._files = {name: text.encode() for name, text in formats.SCRIPTS.items()}
         self._module = [formats.IMPORTS]
@@ -130,7 +127,6 @@ class Project:
         for add in self.random.choices([self._add_output] * 2 + [self._add_log], k=self.random.randint(0, 2)):
             self._number += 1
             add()
-            self.only_runs_commands = False
         self._add_unrelated()
         self._files["lib.py"] = "\n".join([*self._module, ""]).encode()
         self.cells = [*self._before, RUN + "\n".join(self._job), *self._after]
@@ -171,7 +167,6 @@ class Project:
 
     def _placed(self, template, value, path):
         """Return code that runs a template: directly, or in a function of the notebook or of its module."""
-        self.only_runs_commands |= "!" in template or "subprocess" in template
         place = "cell" if "!" in template else self.random.choice(["cell", "cell", "function", "module"])
         if place == "cell":
             return fill(template, value, self._path_expression(path))

@@ -173,6 +173,7 @@ def test_a_job_is_reused_until_its_database_changes(light, mode):
 
     def run_all(change="pass"):
         kernel = kernel_with_extension(light.kernel.folder, light.kernel.home)
+        kernel.reuses = True
         try:
             kernel.ok(f"import os, sqlite3; os.chdir({folder})", "db = sqlite3.connect('rows.db')", change)
             return kernel.ok(RUN + f"result = os.getpid(), {ROWS}", "result")

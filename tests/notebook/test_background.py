@@ -179,7 +179,7 @@ def test_a_new_kernel_reuses_and_loads_the_job(start, k):
 
     new = start()
     new.ok(setup)
-    assert f"attached to job {id[-8:]}" in said(new, cell)
+    assert f"attached to job {id[-8:]}" in new.run(cell, answer="y").text
     go(k)
     assert REPLACED not in said(new, LOAD)
     assert new.ok("before.tolist()") == before

@@ -117,7 +117,7 @@ def test_a_training_survives_the_link_and_the_kernel(lab, notebook, tmp_path):
     kernel = notebook()
     assert "installing" not in ok(kernel, "%lakeshore connect gpubox")
     ok(kernel, DATA)
-    output = ok(kernel, TRAINING)
+    output = ok(kernel, TRAINING.replace("run gpu", "run gpu --attach"))
     assert re.findall(r"epoch \d on \w+", output) == [f"epoch {n} on gpubox" for n in range(4)]
     assert "attached to job" in output
     assert kernel.value("float(model.score(X[:1000], X[:1000, 0] > 0.5))") > 0.9

@@ -39,7 +39,7 @@ optimizer, other = {'lr': lr}, {'lr': cfg.lr}
 
 @pytest.fixture
 def start(tmp_path):
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         yield start
 
 
@@ -213,6 +213,6 @@ def test_after_a_restart_new_combinations_start_from_the_model_of_the_earlier_on
     first.close()
     second = start()
     second.ok(setup)
-    _, rows = sweep(second, "--grid lr=[0.5,0.25]", TRAIN, "loss")
+    _, rows = sweep(second, "--attach --grid lr=[0.5,0.25]", TRAIN, "loss")
     assert rows == [[pytest.approx(6 - weight)], [pytest.approx(7 - weight)]]
     assert n_runs(second) == 2

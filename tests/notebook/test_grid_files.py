@@ -16,7 +16,7 @@ LARGE = b"old\n" * 1_500_000
 
 @pytest.fixture(scope="module")
 def shared_kernel(tmp_path_factory):
-    with project(tmp_path_factory.mktemp("sweeps")) as start:
+    with project(tmp_path_factory.mktemp("sweeps"), reuses=True) as start:
         yield start()
 
 
@@ -288,7 +288,7 @@ def test_an_extended_sweep_starts_alike_and_pruning_frees_the_space(kernel, here
     assert results(kernel) == [(False, "old")] * 3
     kernel.ok("%lakeshore load {ids[1]}")
     (here / "x").write_text("new")
-    assert "x changed" in sweep(kernel, cell, wait=False)
+    assert "differ now: x" in sweep(kernel, cell, wait=False)
     kernel.run("%lakeshore wait ids")
 
     with disappearing(lambda: kernel.home.glob("sweeps/*/*/*"), timeout=0):

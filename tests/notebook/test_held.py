@@ -365,6 +365,7 @@ def test_a_new_kernel_reuses_jobs_whether_or_not_it_has_fetched_their_inputs(
     first.ok(*cells[:2], "len(made), len(given)" if peeks_before else "", cells[2])
     expected = first.ok("float(made['w'].sum()), float(given.sum()), score")
     second = start()
+    second.reuses = True
     second.ok(*cells[:2], "len(made), len(given)" if peeks_after else "", cells[2])
     assert second.ok(FAR + "float(made['w'].sum()), float(given.sum()), score") == expected
     assert second.ok("float(made['w'].sum()), float(given.sum()), score") == expected
@@ -380,10 +381,11 @@ def test_an_array_that_is_held_for_lack_of_room_keeps_its_views_and_aliases(k):
 
 
 @pytest.mark.long
-def test_a_short_job_whose_objects_are_gone_runs_again_in_a_new_kernel(k, start):
+def test_the_question_in_a_new_kernel_names_the_objects_that_are_gone(k, start):
     k.ok(FAR + COUNT + DATABASE)
     second = start()
-    assert second.ok(FAR + COUNT + DATABASE, FAR + "db.execute('select 1').fetchone()") == "(1,)"
+    assert "cannot get `db`" in second.run(FAR + COUNT + DATABASE, answer="n").text
+    assert second.ok(FAR + "db.execute('select 1').fetchone()") == "(1,)"
     assert runs(k) == 2
     pid = int(second.ok(FAR + "import os\nos.getpid()"))
     second.close(now=False)

@@ -101,7 +101,8 @@ def test_a_cell_attaches_to_its_interrupted_job_whose_result_was_loaded(k):
     interrupted(k, cell)
     (k.folder / "go").touch()
     k.ok("%lakeshore load _lakeshore")
-    seen = k.run(cell)
+    seen = k.run(cell, answer="y")
+    assert "differ now" not in seen.text
     assert "attached to job" in seen.text
     assert k.ok("len(model)") == "9"
 
@@ -162,7 +163,9 @@ def test_a_cell_attaches_to_its_killed_job_once_that_is_requeued(k):
     assert k.run(cell).error == "InvocationFailed"
     (k.folder / "go").touch()
     k.ok("%lakeshore requeue _lakeshore --resume")
-    assert "attached to job" in k.run(cell).text
+    k.ok("%lakeshore wait _lakeshore")
+    text = k.run(cell, answer="y").text
+    assert "attached to job" in text and "differ now" not in text
     assert k.ok("model == list(range(9))") == "True"
 
 

@@ -3,8 +3,7 @@
 import contextlib
 
 import pytest
-from support.cells import RUN
-from support.observing import HAS_HOOK, OBSERVED
+from support.cells import HAS_HOOK, RUN
 from support.projects import project
 from support.resuming import ALWAYS, CRASH, RETRIED, times_run
 from support.submitting import Submitter
@@ -33,13 +32,12 @@ def init():
 NOTE = "could not be copied"
 
 
-@pytest.mark.parametrize("mode", OBSERVED)
-def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path, mode):
+def test_set_up_is_copied_or_named_and_never_done_twice(tmp_path):
     packages = tmp_path / "site-packages"
     packages.mkdir()
     (packages / "library.py").write_text(LIBRARY)
     with project(tmp_path) as start:
-        k = start(PYTHONPATH=str(packages), LAKESHORE_OBSERVE=mode)
+        k = start(PYTHONPATH=str(packages))
         k.ok("import csv, library\nlibrary.LEVEL = 1\nlibrary.set_mode('dark')\ncsv.field_size_limit(999)")
         state = "library.LEVEL, library.mode(), csv.field_size_limit()"
         seen = k.run(RUN + state)
@@ -71,16 +69,16 @@ EFFECTS = {
 """The imports of a module, and a line that adds a character to a file."""
 
 
-@pytest.fixture(scope="module", params=OBSERVED)
-def nb(request, tmp_path_factory):
+@pytest.fixture(scope="module")
+def nb(tmp_path_factory):
     root = tmp_path_factory.mktemp("effects")
-    with contextlib.closing(Submitter(root, "process", LAKESHORE_OBSERVE=request.param)) as submitter:
+    with contextlib.closing(Submitter(root, "process")) as submitter:
         submitter.ok("%lakeshore worker start other")  # its patches are in the names that a module imports
         yield submitter
-        assert submitter.kernel.value(HAS_HOOK) == (request.param == "all")
+        assert submitter.kernel.value(HAS_HOOK) is False
 
 
-@pytest.mark.variants("submit-installed-imported", "submit-editable-imported", "submit-installed-pathlib")
+@pytest.mark.variants("installed-imported", "editable-imported", "installed-pathlib")
 @pytest.mark.parametrize("effect", EFFECTS)
 @pytest.mark.parametrize("kind", ["installed", "editable"])
 def test_a_submitted_call_repeats_no_set_up_that_had_an_effect(nb, kind, effect):

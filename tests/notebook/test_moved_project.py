@@ -65,7 +65,7 @@ def p(tmp_path):
 
 @pytest.mark.variants("renamed")
 @pytest.mark.parametrize("how", ["renamed", "moved to another disk", "replaced"])
-def test_the_cell_names_its_earlier_job_which_writes_nowhere(p, how):
+def test_the_cell_starts_again_and_its_earlier_job_writes_nowhere(p, how):
     p.interrupt()
     if how == "moved to another disk":
         shutil.copytree(p.old, p.new)
@@ -74,13 +74,9 @@ def test_the_cell_names_its_earlier_job_which_writes_nowhere(p, how):
         p.old.rename(p.new)
     if how == "replaced":
         p.old.mkdir()
-    kernel = p.kernel(p.new)
-    assert f"move the directory back to {p.old}" in kernel.run(CELL, answer="").text
-    assert p.rows() == {p.new: "012"}
-    assert f"in {p.old}, which was moved" in kernel.run(CELL).text
+    p.kernel(p.new).ok(CELL)
     assert "DirectoryGone" in p.ending()["error"]
     assert p.rows() == {p.new: "012012345"}
-    assert str(p.old) not in kernel.run(CELL).text
 
 
 @pytest.mark.long
@@ -89,18 +85,9 @@ def test_a_refused_job_resumes_once_its_directory_is_back(p):
     p.old.rename(p.new)
     p.command("worker", "start", "--queue", "default", "--once", cwd=p.new)
     assert "DirectoryGone" in p.ending()["error"]
-    assert "the cell was not run" in p.kernel(p.new).run(CELL, answer="n").text
     p.new.rename(p.old)
-    p.kernel(p.old).ok(f"%lakeshore requeue {p.id} --resume", CELL)
+    p.kernel(p.old).ok(f"%lakeshore requeue {p.id} --resume", CELL.replace("run", "run --attach", 1))
     assert p.rows() == {p.old: "012345"}
-
-
-@pytest.mark.long
-def test_the_user_can_replace_a_job_that_a_link_would_let_continue(p):
-    p.interrupt()
-    p.old.symlink_to(p.old.rename(p.new))
-    assert p.kernel(p.new).run(CELL, answer="y").status == "ok"
-    assert p.ending()["state"] == "cancelled"
 
 
 @pytest.mark.long
@@ -108,29 +95,16 @@ def test_a_job_that_has_kept_running_can_be_followed(p):
     p.interrupt(stops_worker=False)
     p.old.rename(p.new)
     kernel = p.kernel(p.new)
-    refusal = kernel.run(CELL, answer="n").text
-    assert "add --attach" in refusal
-    assert f"move the directory back to {p.old}" in refusal
     (p.root / "go").touch()
     assert kernel.ok(CELL.replace("run", f"run --attach {p.id}", 1), "n") == "5"
     assert p.rows() == {p.new: "012345"}
 
 
 @pytest.mark.long
-def test_a_sweep_names_its_earlier_jobs(p):
-    sweep = CELL.replace("run\n", "run --grid last=6,7\nlast = 6\n", 1).replace("range(6)", "range(last)")
-    p.interrupt(sweep)
-    p.old.rename(p.new)
-    assert f"repeats the following jobs from {p.old}" in p.kernel(p.new).run(sweep).text
-    assert "DirectoryGone" in p.ending()["error"]
-    assert not p.old.exists()
-
-
-@pytest.mark.long
 def test_a_copy_is_another_project(p):
     p.interrupt()
     shutil.copytree(p.old, p.new)
-    assert str(p.old) not in p.kernel(p.new).run(CELL).text
+    p.kernel(p.new).ok(CELL)
     assert p.ending()["state"] == "succeeded"
     assert p.rows() == {p.old: "012345", p.new: "012012345"}
 

@@ -39,7 +39,7 @@ def test_a_laptop_on_another_network_reuses_jobs_and_passes_credentials(tmp_path
         "socket.gethostname = lambda: os.pread(file, 99, 0).decode()\n"
     )
     cell = RUN + "import os\nresult = open('data.txt').read(), os.urandom(8).hex()"
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         k = start(PYTHONPATH=str(packages))
         (k.folder / "data.txt").write_text("7")
         result = k.ok(cell, "result")
@@ -55,7 +55,7 @@ def test_a_laptop_on_another_network_reuses_jobs_and_passes_credentials(tmp_path
 @pytest.mark.long
 def test_a_job_is_reused_in_the_interactive_window_of_vs_code(tmp_path):
     cells = ("import os\ndef draw():\n    return os.urandom(8).hex()", RUN + "result = draw()", "result")
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         k = start()
         result = k.ok(INTERACTIVE_WINDOW, "1 + 1", *cells)
         k.close()

@@ -55,7 +55,7 @@ def test_one_answer_replaces_all_previous_jobs_and_nothing_else_does(start):
     assert states(k, first, second, third) == ["running", "queued", "queued"]
 
     fourth, text = stop_at(k, RUN + TRAINING.format(0.4), "training with 0.4", answer="y")
-    assert ID.findall(text.partition("[y/N]")[0]) == [first[-8:], second[-8:], third[-8:]]
+    assert ID.findall(text.partition("[y = yes")[0]) == [first[-8:], second[-8:], third[-8:]]
     assert states(k, first, second, third) == ["cancelled"] * 3
 
     k.close()
@@ -97,17 +97,14 @@ def test_a_job_with_doubtful_inputs_is_replaced_with_one_answer(start):
     k = start()
     k.ok("import os\nrate = os.getpid()")
     second, text = stop_at(k, cell, "training with", answer="r")
-    assert "Use that job instead" in text
+    assert "differ now: `rate`" in text
     assert states(k, first, second) == ["cancelled", "running"]
 
 
 @pytest.mark.long
 def test_a_job_that_finished_after_its_page_was_closed_is_offered_once(start):
     k = start()
-    k.ok(
-        "from lakeshore.cell_jobs.reuse import earlier_cells\n"
-        "earlier_cells.WORTH_ASKING_SECONDS = 0\nlosses = []"
-    )
+    k.ok("losses = []")
     cell = RUN + HOLD + "losses.append(len(losses))\nprint('trained')"
     k.send(cell, allow_stdin=True)
     k.wait_for("runs")
@@ -116,7 +113,7 @@ def test_a_job_that_finished_after_its_page_was_closed_is_offered_once(start):
     k.reload()
     first = k.ok("str(_lakeshore)").strip("'")
     seen = k.run(cell, answer="y")
-    assert f"attached to job {first[-8:]}" in seen.text and "changed `losses`" in seen.text
+    assert f"attached to job {first[-8:]}" in seen.text and "differ now: `losses`" in seen.text
     assert "trained" in seen.text and k.ok("losses") == "[0]"
 
     assert first[-8:] not in k.run(cell).text

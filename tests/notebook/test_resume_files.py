@@ -159,7 +159,9 @@ for n in range(3):
 """
 
     def restart_and_run():
-        return new_kernel().ok(CRASH, header + cell, "total")
+        kernel = new_kernel()
+        kernel.reuses = True
+        return kernel.ok(CRASH, header + cell, "total")
 
     assert restart_and_run() == "6"
     assert n_crashes(notebook) == 1

@@ -69,7 +69,7 @@ def test_each_line_and_point_appears_once_after_a_kill_and_an_error(start):
 
     restarted = start(**ALWAYS)
     restarted.ok(CRASH)
-    attached = restarted.run(cell)
+    attached = restarted.run(cell, answer="y")
     assert "attached to job" in attached.text
     assert left_in_cell(attached) == expected
 

@@ -1,4 +1,4 @@
-"""After a restart, `%%lakeshore run` uses the earlier job where the inputs are the same, and only there."""
+"""After a restart, `%%lakeshore run` finds the earlier job, and names the inputs that differ."""
 
 # ruff: noqa: E501 - the cases are cells as people write them
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def start(tmp_path):
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         yield start
 
 
@@ -27,7 +27,7 @@ def runs(kernel):
 
 @pytest.mark.quick
 def test_after_a_kill_the_same_cell_attaches_to_its_job(start):
-    setup = "import random\nmodel = {'init': random.random()}; lr = 0.1; models = [model]"
+    setup = "import random; random.seed(1)\nmodel = {'init': random.random()}; lr = 0.1; models = [model]"
     cell = RUN + "print('before', model['init'])\n" + HOLD + "print('after'); model['lr'] = lr"
     first = start()
     init = first.ok("%lakeshore worker start q", setup, "model['init']")
@@ -43,73 +43,8 @@ def test_after_a_kill_the_same_cell_attaches_to_its_job(start):
     assert runs(second) == 2
 
 
-@pytest.mark.long
-def test_what_a_worker_thread_does_during_a_statement_is_not_its_input(start):
-    submit = """
-import lakeshore, os, random, subprocess
-from time import sleep
-def wait_for(name):
-    while not os.path.exists(name): sleep(0.01)
-def other_work(side):
-    wait_for(f'started{side}'); subprocess.run(['true']); os.listdir(); open(f'ended{side}', 'w').close()
-def meet():
-    side = os.getsid(0); open(f'started{side}', 'w').close(); wait_for(f'ended{side}')
-lakeshore.SyncQueue('other').submit(lakeshore.thunk(other_work, os.getsid(0)))
-"""
-    cells = (
-        "%lakeshore worker start other",
-        submit,
-        "model = [meet(), random.random()]",
-        RUN + COUNT + "model",
-    )
-    first = start()
-    model = first.ok(*cells)
-    first.close()
-    second = start()
-    assert (second.ok(*cells), runs(second)) == (model, 1)
-
-
-@pytest.mark.long
-def test_a_changed_result_of_a_job_is_not_taken_for_a_random_draw(start):
-    setup = """
-import lakeshore
-q = lakeshore.SyncQueue('other')
-job = q.submit(lakeshore.thunk(lambda: [open('d' + str('ata')).read()]))
-"""
-    for content in "ab":
-        k = start()
-        (k.folder / "data").write_text(content)
-        k.ok("%lakeshore worker start other --process", setup, "data = q.result(job, 90)")
-        assert k.ok(RUN + "data") == f"['{content}']"
-        k.close()
-
-
-@pytest.mark.long
-def test_pytorch_trains_once_and_keeps_its_test_set(start):
-    pytest.importorskip("torch")
-    setup = """
-import torch
-from torch.utils.data import DataLoader, TensorDataset, random_split
-X = torch.randn(40, 2)
-train, test = random_split(TensorDataset(X, X.sum(1, keepdim=True)), [30, 10])
-loader = DataLoader(train, batch_size=10, shuffle=True)
-class Net(torch.nn.Linear):
-    def __init__(self): super().__init__(2, 1)
-model = Net(); opt = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.5)
-"""
-    step = "for x, y in loader:\n    opt.zero_grad(); loss = (model(x) - y).pow(2).mean(); loss.backward(); opt.step()"
-    cells = setup, RUN + COUNT + step, RUN + "more = 1\n" + step
-    check = (
-        "model.weight.tolist(), test.indices, X[0].tolist(), opt.param_groups[0]['params'][0] is model.weight"
-    )
-    before = start().ok(*cells, check)
-    second = start()
-    assert second.ok(*cells, check) == before
-    assert runs(second) == 1
-
-
 def test_what_an_earlier_run_left_in_the_kernel_is_no_input(start):
-    setup = "import random\nweights = held = [random.random()]\ndef fit(): log.append(1)"
+    setup = "weights = held = [0.5]\ndef fit(): log.append(1)"
     cell = "log = []; fit()\nfor epoch in range({}):\n    loss = [epoch]; weights.append(epoch)\nprint(loss)"
     first = start()
     first.ok(setup, RUN + cell.format(1), "import json.tool, os; print(weights)", setup)
@@ -120,26 +55,19 @@ def test_what_an_earlier_run_left_in_the_kernel_is_no_input(start):
 
 
 @pytest.mark.long
-def test_what_counts_as_a_changed_input(start):
+def test_which_differences_are_named(start):
     """Each case has a cell of its own; the first kernel runs all with one input, the second with another."""
     pytest.importorskip("numpy")
     draw = "import random, numpy as np, os, time\n"
-    cases = {  # name: (first setup, second setup, cell, whether the job is used again)
+    cases = {  # name: (first setup, second setup, cell, whether no difference is found)
         "same": ("a = {'x', 'y', 'z'}", "a = {'z', 'y'} | {'x'}", "len(a)", True),
         "unused": ("b, other = 1, 1", "b, other = 1, 2", "b", True),
         "value": ("lr = 0.1", "lr = 0.2", "lr", False),
         "function": ("def f(): return 1", "def f(): return 2", "f()", False),
         "global of a function": ("g = 1\ndef h(): return g", "g = 2\ndef h(): return g", "h()", False),
-        "own generator": ("w = np.random.default_rng().random(3)",) * 2 + ("w.sum()", True),
-        "beside a draw": ("c = [random.random(), 1]", "c = [random.random(), 2]", "c", False),
-        "after a draw": ("d = [random.random(), 1]", "d = [random.random(), 1]\nd[1] = 2", "d", False),
-        "assigned unseen": ("z = [random.random()]", "z = [random.random()]\nexec('z' + '=[9]')", "z", False),
-        "only looked at": ("y = [random.random()]\nprint(y[0])", "y = [random.random()]", "y", True),
-        "random name": ("n = __import__('uuid').uuid4().hex",) * 2 + ("n", True),
+        "draw": ("c = [random.random()]",) * 2 + ("c", False),
         "version of a package": ("import importlib.metadata as md",) * 2 + ("md.version('numpy')", True),
-        "clock beside a draw": ("s = [time.time(), random.random()]",) * 2 + ("s", False),
         "variable of the kernel": ("", "", "os.environ['SIDE']", False),
-        "variable before a draw": ("r = np.random.rand(int(os.environ['SIDE']))",) * 2 + ("r", False),
         "file that appeared": ("", "open('best', 'w').close()", "os.path.exists('be' + str('st'))", False),
         "pattern of a command": (
             "os.mkdir('d')",
@@ -155,8 +83,6 @@ def test_what_counts_as_a_changed_input(start):
         ),
         "own checkpoint": ("", "", "os.path.exists('ckpt') or open('ckpt', 'w').close()", True),
         "clock": ("t = time.time()",) * 2 + ("t", False),
-        "clock before a draw": ("u = [time.time()]\nv = random.sample(u, 1)",) * 2 + ("v", False),
-        "file before a draw": ("e = [open('in').read(), random.random()]",) * 2 + ("e", False),
         "file": ("", "", "open('i' + 'n').read()", False),
         "file of a command": ("", "", "text = !cat in", False),
         "file written again": ("open('same', 'w').write('s')",) * 2 + ("open('same').read()", True),
@@ -187,22 +113,25 @@ def test_kernels_that_share_a_worker_keep_their_own_environments(start):
 
 
 @pytest.mark.long
-def test_where_it_cannot_tell_the_user_chooses(start):
-    setup, body = "import time; stamp = [time.time()]", HOLD + "copy = stamp[0]"
-    first = start()
-    stamp = first.ok(setup, "stamp[0]")
-    first.run(RUN + body, then=first.interrupt)
-    job = first.ok("_lakeshore").strip("'")
+def test_attach_gives_a_new_kernel_the_trained_model_and_its_optimizer(start):
+    pytest.importorskip("torch")
+    setup = """
+import torch
+from torch.utils.data import DataLoader, TensorDataset
+X = torch.randn(40, 2)
+loader = DataLoader(TensorDataset(X, X.sum(1, keepdim=True)), batch_size=10, shuffle=True)
+class Net(torch.nn.Linear):
+    def __init__(self): super().__init__(2, 1)
+model = Net(); opt = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.5)
+"""
+    step = "for x, y in loader:\n    opt.zero_grad(); loss = (model(x) - y).pow(2).mean(); loss.backward(); opt.step()"
+    attach = "%%lakeshore run q --attach\n"
+    cells = setup, attach + COUNT + step, attach + "more = 1\n" + step
+    check = "model.weight.tolist(), X[0].tolist(), opt.param_groups[0]['params'][0] is model.weight"
+    before = start().ok(*cells, check)
     second = start()
-    second.ok(setup)
-    seen = second.run(RUN + body, answer="y", then=(second.folder / "go").touch)
-    assert "`stamp`" in seen.text
-    assert (second.ok("copy"), runs(second)) == (stamp, 1)
-    third = start()
-    third.ok(setup)
-    assert f"--attach {job[-8:]}" in third.run(RUN + body).text
-    assert runs(third) == 2
-    assert third.ok(f"%%lakeshore run q --attach {job}\n{body}", "copy") == stamp
+    assert second.ok(*cells, check) == before
+    assert runs(second) == 1
 
 
 def test_fresh_starts_a_new_job_and_variables_are_loaded_the_next_morning(start):

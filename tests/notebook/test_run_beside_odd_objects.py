@@ -55,7 +55,7 @@ def test_a_cell_runs_and_is_reused_beside_objects_that_raise(tmp_path):
         "logging.getLogger('mine').setLevel(7); values = [1]",
     )
     cell = "values.append(logging.getLogger('mine').level)\nnames = len(globals())"
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         for is_reused in (False, True):
             k = start()
             (k.folder / "odd.py").write_text(ODD)

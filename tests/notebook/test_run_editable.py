@@ -62,6 +62,7 @@ def test_a_package_that_only_jobs_import_has_its_version_from_the_submission(lab
         assert kernel.literal(define, RUN + edit + "train()")[0] == 1
         second = kernel.literal(RUN + "train()")
         assert second[0] == 22
+        kernel.reuses = True
         kernel.restart()
         assert kernel.literal("%load_ext lakeshore", define, RUN + "train()") == second
         lab.write("losses.py", loss_of(333))

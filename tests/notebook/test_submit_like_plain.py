@@ -8,28 +8,25 @@ from support.call_situations import MODES, NET, ONCE, ROUND_TRIP, SITUATIONS, TR
 from support.editable import AUTORELOAD, write
 from support.far_plane import FarPlane
 from support.long_form import LONG
-from support.observing import OBSERVED, in_modes
 from support.submitting import Submitter
 
-WORKERS = in_modes(thread="submit", detached="all") + (in_modes(process="submit") if LONG else [])
+WORKERS = ["thread", "detached", *(["process"] if LONG else [])]
 
 
 @pytest.fixture(scope="module", params=WORKERS)
 def nb(request, tmp_path_factory):
-    worker, mode = request.param
     root = tmp_path_factory.mktemp("calls")
-    with contextlib.closing(Submitter(root, worker, LAKESHORE_OBSERVE=mode)) as submitter:
+    with contextlib.closing(Submitter(root, request.param)) as submitter:
         yield submitter
 
 
-@pytest.fixture(scope="module", params=in_modes(server="submit"))
-def far(request, tmp_path_factory):
+@pytest.fixture(scope="module")
+def far(tmp_path_factory):
     """A notebook whose worker belongs to a server, and does not have the editable package."""
-    worker, mode = request.param
     root = tmp_path_factory.mktemp("far")
     with contextlib.closing(FarPlane(root / "server")) as plane:
-        env = {"LAKESHORE_URL": plane.direct_url, "LAKESHORE_OBSERVE": mode}
-        with contextlib.closing(Submitter(root, worker, **env)) as submitter:
+        env = {"LAKESHORE_URL": plane.direct_url}
+        with contextlib.closing(Submitter(root, "server", **env)) as submitter:
             submitter.url = plane.direct_url
             yield submitter
 
@@ -44,7 +41,6 @@ def test_two_jobs_give_the_result_of_a_direct_call(nb, name):
         assert nb.kernel.literal(call) == result
 
 
-@pytest.mark.variants(every=3)
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_a_worker_without_the_files_gives_it_too(far, name):
     files, cell, call, result, _ = SITUATIONS[name]
@@ -61,15 +57,13 @@ def test_a_worker_without_the_files_gives_it_too(far, name):
         hidden.rename(repository)
 
 
-@pytest.mark.variants("submit")
-@pytest.mark.parametrize("mode", OBSERVED)
-def test_the_automatic_worker_gives_it_too(tmp_path, mode):
+def test_the_automatic_worker_gives_it_too(tmp_path):
     names = [
         "a notebook's class is pickled",
         "a neighbor is imported in the function",
         "the call sets an editable global",
     ]
-    with contextlib.closing(Submitter(tmp_path, "automatic", LAKESHORE_OBSERVE=mode)) as nb:
+    with contextlib.closing(Submitter(tmp_path, "automatic")) as nb:
         for files, cell, call, result, _ in map(SITUATIONS.get, names):
             nb.enter(files, cell)
             assert nb.call(call) == result
@@ -173,7 +167,6 @@ def test_a_traceback_shows_the_submitted_source(nb):
     assert "raise KeyError('old line')" in nb.kernel.run("q.result(job, timeout=80)").error_text
 
 
-@pytest.mark.variants(every=2)
 @pytest.mark.parametrize(
     "way",
     [
@@ -293,7 +286,6 @@ def test_an_autoreloaded_function_keeps_the_globals_of_its_module(nb):
         nb.ok("%autoreload 0")
 
 
-@pytest.mark.variants("detached")
 def test_a_job_runs_the_edit_of_a_package_that_is_too_large_to_send(nb):
     file = nb.editable.package.with_name("large") / "__init__.py"
     padding = "#" * 1_100_000

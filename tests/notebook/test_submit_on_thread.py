@@ -4,7 +4,6 @@ import contextlib
 
 import pytest
 from support.call_situations import ONCE, TRAINER
-from support.observing import in_modes
 from support.submitting import Submitter
 from support.waiting import wait_until
 
@@ -23,11 +22,10 @@ def trial(lr):
 FILES = {"trainer.py": TRAINER, "helper.py": TRAINER, "pkg/__init__.py": "", "pkg/part.py": "N = 8"}
 
 
-@pytest.fixture(scope="module", params=in_modes(threads="submit"))
-def nb(request, tmp_path_factory):
-    worker, mode = request.param
+@pytest.fixture(scope="module")
+def nb(tmp_path_factory):
     root = tmp_path_factory.mktemp("threads")
-    with contextlib.closing(Submitter(root, worker, LAKESHORE_OBSERVE=mode)) as submitter:
+    with contextlib.closing(Submitter(root, "threads")) as submitter:
         submitter.ok("%lakeshore worker start q --threads 2")
         yield submitter
 

@@ -4,15 +4,13 @@ import contextlib
 
 import pytest
 from support.configured_modules import LOCKED, REGISTRY, WITHOUT_LIBRARIES, check, registering
-from support.observing import in_modes
 from support.submitting import Submitter
 
 
-@pytest.fixture(scope="module", params=in_modes(thread="all", automatic="submit"))
+@pytest.fixture(scope="module", params=["thread", "automatic"])
 def nb(request, tmp_path_factory):
-    worker, mode = request.param
     root = tmp_path_factory.mktemp("set-up")
-    with contextlib.closing(Submitter(root, worker, LAKESHORE_OBSERVE=mode)) as submitter:
+    with contextlib.closing(Submitter(root, request.param)) as submitter:
         (packages,) = submitter.root.glob("env/lib/python*/site-packages")
         (packages / "registry.py").write_text(REGISTRY)
         yield submitter

@@ -7,7 +7,6 @@ import sys
 
 import pytest
 from integration.served import Process
-from support.observing import OBSERVED
 from support.projects import project
 from support.stored_texts import assert_not_stored
 
@@ -33,13 +32,13 @@ def set_mode(new):
 """
 
 
-@pytest.fixture(scope="module", params=OBSERVED)
-def start(request, tmp_path_factory):
+@pytest.fixture(scope="module")
+def start(tmp_path_factory):
     root = tmp_path_factory.mktemp("surroundings")
     with project(root) as start_kernel:
 
         def started(**env):
-            kernel = start_kernel(LAKESHORE_OBSERVE=request.param, **env)
+            kernel = start_kernel(**env)
             kernel.ok(PRELUDE)
             return kernel
 
@@ -97,7 +96,6 @@ del os.environ['FOLD']""")
     assert kernel.literal("[q.result(q.result(id, timeout=100), timeout=100) for id in ids] == folds")
 
 
-@pytest.mark.variants("all")
 def test_ranks_keep_their_own_variables(kernel):
     kernel.ok("os.environ.update(RANK='7', WORLD_SIZE='9', SPLIT='test')")
     kernel.ok("def three():\n    return [getenv(name) for name in ('rank', 'world_size', 'split')]")
@@ -133,7 +131,6 @@ with warnings.catch_warnings(action='error', category=UserWarning):
     assert call(kernel, "raises()") is False
 
 
-@pytest.mark.variants("all")
 def test_a_job_has_the_notebooks_settings(kernel):
     pytest.importorskip("sklearn")
     kernel.ok("""import decimal, sklearn, joblib
@@ -153,7 +150,6 @@ with joblib.parallel_config(backend=lakeshore.joblib.Backend('child')):
     assert call(kernel, "output()") == ["default", 28]
 
 
-@pytest.mark.variants("submit")
 def test_a_library_gets_its_settings_only_once_the_job_imports_it(kernel):
     pytest.importorskip("torch")
     kernel.ok("""import torch, matplotlib
@@ -208,7 +204,6 @@ def test_set_up_statements_and_plug_ins_are_repeated(start, tmp_path):
     assert call(kernel, "pkgutil.resolve_name(arcade.games['named'])().size()", "--cell") == 3
 
 
-@pytest.mark.variants("submit")
 def test_a_schedule_outlives_its_kernel_and_a_thread_of_another_names_what_differs(start, kernel):
     other = start()
     other.ok(f"%env NIGHT_TOKEN={SECRET}")
@@ -239,7 +234,6 @@ def test_an_old_file_is_removed_once_no_job_can_need_it(plane):
     assert not path.exists()
 
 
-@pytest.mark.variants("submit")
 def test_a_shared_plane_stores_only_what_is_named(start, tmp_path):
     with Process(tmp_path, "--no-auth", "--log", "off") as server:
         kernel = start(LAKESHORE_URL=server.url, FROM_LOGIN="1")

@@ -5,7 +5,6 @@ import textwrap
 import psutil
 import pytest
 from support.cells import GATE
-from support.observing import OBSERVED
 from support.projects import project
 from support.waiting import wait_until
 
@@ -45,11 +44,11 @@ TRAINING = "pause(lambda: net(torch.ones(2)))"
 WAIT = "touch {0}; until [ -e resume ]; do sleep 0.05; done"
 
 
-@pytest.fixture(scope="module", params=OBSERVED)
-def shared(request, tmp_path_factory):
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
     root = tmp_path_factory.mktemp("threads")
     with project(root) as start:
-        kernel = start(LAKESHORE_OBSERVE=request.param)
+        kernel = start()
         kernel.ok(SET_UP, "%lakeshore worker start gpu --threads 2")
         yield kernel
 
@@ -126,7 +125,6 @@ def test_an_undisturbed_job_has_no_note(k, body, cells):
     check(k, body, cells, None)
 
 
-@pytest.mark.variants(first=1)
 @pytest.mark.parametrize(
     ("cell", "subject"),
     [
@@ -168,7 +166,6 @@ def test_a_cancel_that_waits_for_a_blocking_call_says_so(k):
     k.ok("os.write(writing, b'x')")
 
 
-@pytest.mark.variants("submit")
 def test_an_interrupt_spares_the_programs_of_a_job(k):
     methods = ("fork", "spawn", "forkserver")
     body = f"""
@@ -206,7 +203,6 @@ def is_over(process):
         return True
 
 
-@pytest.mark.variants("close")
 @pytest.mark.parametrize("end", ["close", "shut_down"])
 def test_programs_end_with_a_cancel_and_with_the_kernel(tmp_path, end):
     def start_program():

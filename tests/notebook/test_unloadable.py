@@ -109,5 +109,7 @@ stream = (each.n for each in [odd] * 3)
 def test_a_new_kernel_reuses_the_jobs(k, start):
     cells = [RUN + "import lab\nkept = lab.Box(7)", RUN + COUNT + "kept.item += 1"]
     k.ok(*cells)
-    assert start().ok(*cells, RUN + "kept.item") == "8"
+    new = start()
+    new.reuses = True
+    assert new.ok(*cells, RUN + "kept.item") == "8"
     assert (k.folder / "runs").read_text() == "x"

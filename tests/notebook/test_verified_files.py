@@ -1,10 +1,8 @@
-"""After Restart and Run All, a cell's files are those of a plain kernel, whoever reads or writes them."""
-
-import sys
+"""The question about an earlier job names the files that have changed, if Python or the cell names them."""
 
 import pytest
-from support.cells import HOLD, RUN
-from support.projects import kill_in, project
+from support.cells import RUN
+from support.projects import project
 
 pytestmark = pytest.mark.slow
 
@@ -19,7 +17,7 @@ def folder(tmp_path):
 @pytest.fixture
 def run_all(tmp_path):
     """Give a function that runs cells in a new kernel, and returns the last value."""
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
 
         def run_all(*cells):
             kernel = start()
@@ -53,25 +51,21 @@ def test_outputs_of_scripts_and_appended_rows_are_written_again(run_all, folder)
 
 
 def test_inputs_of_scripts_and_c_libraries_are_verified(run_all, folder):
-    pd = pytest.importorskip("pandas")
     h5py = pytest.importorskip("h5py")
     pytest.importorskip("duckdb")
     (folder / "train.py").write_text("import net\nprint(net.WIDTH)\n")
-    (folder / "sales").mkdir()
     (folder / "data").mkdir()
     jobs = (
         "out = !{sys.executable} train.py\nvalue = int(out[-1])",
-        "value = len(pd.read_parquet('sales'))",
         'value = duckdb.sql("""\n    select max(a) from \'data.csv\'\n""").fetchall()[0][0]',
         "value = len(h5py.File(DATA / 'train.h5')['x'])",
     )
-    cells = ["import duckdb, h5py, pathlib, sys, pandas as pd\nDATA = pathlib.Path('data'); seen = []"]
+    cells = ["import duckdb, h5py, pathlib, sys\nDATA = pathlib.Path('data'); seen = []"]
     for job in jobs:
         cells += [RUN + TOKEN + job, "seen.append((value, token))"]
 
     for n in (1, 2):
         (folder / "net.py").write_text(f"WIDTH = {n}" + " " * n)
-        pd.DataFrame({"a": [n]}).to_parquet(folder / "sales" / f"{n}.parquet")
         (folder / "data.csv").write_text(f"a\n{n}\n")
         with h5py.File(folder / "data" / f"{n}.h5", "w") as file:
             file["x"] = [0] * n
@@ -79,22 +73,6 @@ def test_inputs_of_scripts_and_c_libraries_are_verified(run_all, folder):
         seen = run_all(*cells, "seen")
         assert [value for value, _ in eval(seen)] == [n] * len(jobs)
     assert run_all(*cells, "seen") == seen
-
-
-@pytest.mark.long
-def test_a_running_job_whose_log_was_emptied_is_not_attached_to_silently(tmp_path, folder):
-    header = "open('log.csv', 'w').write('epoch ')"
-    # The pause lets the job report the file.
-    cell = RUN + "import time\nopen('log.csv', 'a').write('0 '); time.sleep(0.5)\n" + HOLD
-    with project(tmp_path) as start:
-        first = start()
-        first.ok(header)
-        kill_in(first, cell)
-
-        second = start()
-        second.ok(header)
-        seen = second.run(cell, answer="y", then=(folder / "go").touch)
-        assert "log.csv (overwritten while that job was writing it)" in seen.text
 
 
 LOADERS = """
@@ -114,12 +92,10 @@ def size():
 def test_data_that_an_earlier_job_left_in_memory_is_an_input(run_all, folder):
     (folder / "loaders.py").write_text(LOADERS)
     (folder / "sizes.py").write_text("SIZE = int(open('size.txt').read())")
-    (folder / "shards").mkdir()
     values = (
         "int(loaders.rows())",
         "loaders.size()",
         "int(cached())",
-        "sum(entry.stat().st_size for entry in os.scandir('shards'))",
     )
     cells = [
         "import functools, loaders, os; seen = []",
@@ -133,9 +109,9 @@ def test_data_that_an_earlier_job_left_in_memory_is_an_input(run_all, folder):
     for changed in (None, *range(len(values))):
         if changed is not None:
             sizes[changed] = 2
-        for index, name in enumerate(("rows.txt", "size.txt", "own.txt", "shards/a")):
+        for index, name in enumerate(("rows.txt", "size.txt", "own.txt")):
             if changed in (None, index):
-                (folder / name).write_text("xx"[: sizes[index]] if "/" in name else str(sizes[index]))
+                (folder / name).write_text(str(sizes[index]))
         seen = run_all(*cells, "seen")
         assert [value for value, _ in eval(seen)] == sizes
     assert run_all(*cells, "seen") == seen
@@ -143,7 +119,7 @@ def test_data_that_an_earlier_job_left_in_memory_is_an_input(run_all, folder):
 
 @pytest.mark.long
 def test_a_cache_that_is_older_than_its_file_is_named(tmp_path, folder):
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         (folder / "loaders.py").write_text(LOADERS)
         (folder / "rows.txt").write_text("1")
         k = start()
@@ -159,30 +135,6 @@ def test_a_cache_that_is_older_than_its_file_is_named(tmp_path, folder):
 
 
 @pytest.mark.long
-def test_files_that_the_job_did_not_ask_for_start_no_new_job(tmp_path, folder):
-    beside = tmp_path / "beside.log"
-    beside.write_text("1")
-    search = "open('out/step-1', 'w').close()\nsteps = len(list(Path('out').glob('step-*')))\n"
-    cell = RUN + "from pathlib import Path\n" + TOKEN + search + HOLD
-
-    def use_another_file():
-        beside.read_text()
-        (folder / "go").touch()
-
-    with project(tmp_path) as start:
-        (folder / "out").mkdir()
-        first = start()
-        assert first.run(cell, then=use_another_file).error is None
-        beside.write_text("2")
-        (folder / "out" / "final").mkdir()
-        assert start().ok(cell, "token") == first.ok("token")
-
-        (folder / "out" / "step-2").touch()
-        assert start().ok(cell, "steps") == "2"
-
-
-@pytest.mark.long
-@pytest.mark.skipif(sys.platform != "linux", reason="needs inotify")
 def test_an_unused_module_is_no_input_of_a_job_that_runs_a_program(run_all, folder):
     cells = ("import plots, time", RUN + TOKEN + "!true\ntime.sleep(1.5)", "token")
     (folder / "plots.py").write_text("COLOR = 'red'")

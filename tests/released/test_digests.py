@@ -1,6 +1,5 @@
-"""Digests are those of 49769ae, so the cells, studies and schedules that it stored are recognized."""
+"""Digests are those of 49769ae, so the studies and schedules that it stored are recognized."""
 
-import re
 import subprocess
 import sys
 
@@ -8,7 +7,6 @@ import pytest
 
 pytestmark = pytest.mark.usefixtures("home")
 
-# Not PYTHONPATH, which is part of the environment that a cell's job is reused in.
 AS_RELEASED = """
 import sys
 sys.path.insert(0, {folder!r})
@@ -52,25 +50,6 @@ values = {
     "functions": (functools.partial(step, by=3), lambda x: x + len(shared), helpers.scaled, helpers, os),
 }
 """
-IN_CELL = VALUES
-if sys.version_info >= (3, 14):  # unlike in the release, a cell's annotations stay deferred
-    IN_CELL = f"class Config:\n    rate = 0.1\nclass Slim(int): pass\n{VALUES}"
-    IN_CELL = re.sub(r"@dataclasses.*\n.*\n.*\n", "", IN_CELL)
-CELL = f"""
-import time
-from IPython.core.interactiveshell import InteractiveShell
-from lakeshore import SyncQueue
-
-shell = InteractiveShell.instance()
-for cell in (
-    "%load_ext lakeshore",
-    {IN_CELL!r},
-    "import random\\nrandom.seed(0)\\nos.environ['EPOCHS'] = '2'\\nnoise = np.random.rand(3)",
-    "%%lakeshore run q\\ntotal = sum(step('[1, 2]')) + len(values) + len(noise) + random.randrange(9)",
-):
-    shell.run_cell(cell, store_history=True).raise_error()
-print(">", shell.user_ns["total"], SyncQueue("q").count("succeeded"))
-"""
 STUDY = f"""{VALUES}
 import joblib
 import lakeshore.joblib
@@ -90,30 +69,17 @@ q = SyncQueue("q")
 q.schedule(thunk(step, [Config(), array, shared]), "@yearly")
 print(">", [each.name for each in q.schedules()])
 """
-FINGERPRINT = f"""
-from IPython.core.interactiveshell import InteractiveShell
-from lakeshore import SyncQueue, wire
-
-shell = InteractiveShell.instance()
-for cell in ("%load_ext lakeshore", {IN_CELL!r}, "%%lakeshore submit q\\nstep([Config(), array, shared])"):
-    shell.run_cell(cell, store_history=True).raise_error()
-q = SyncQueue("q")
-envelopes = [wire.Envelope.from_bytes(q.plane.envelope(row["id"])) for row in q.invocations()]
-print(">", len({{envelope.cfg["fingerprint"] for envelope in envelopes}}))
-"""
 
 
-@pytest.mark.variants("cell", "schedule", "fingerprint")
+@pytest.mark.variants("schedule")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "expected"),
     [
-        (CELL, "35 1"),
         (STUDY, "[6, 4, 5, [8], 'Config(rate=0.1)'] 5"),
         (SCHEDULE, "['step']"),
-        (FINGERPRINT, "1"),
     ],
-    ids=["cell", "study", "schedule", "fingerprint"],
+    ids=["study", "schedule"],
 )
 def test_work_of_the_release_is_recognized(program, expected, third_release, tmp_path):
     project = tmp_path / "project"
@@ -127,9 +93,5 @@ def test_work_of_the_release_is_recognized(program, expected, third_release, tmp
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout.rpartition("> ")[2].strip()
 
-    try:
-        assert printed(AS_RELEASED.format(folder=str(third_release))) == expected
-        assert printed("") == expected
-    finally:
-        stop = [sys.executable, "-m", "lakeshore.cli", "worker", "stop", "--now"]
-        subprocess.run(stop, capture_output=True)
+    assert printed(AS_RELEASED.format(folder=str(third_release))) == expected
+    assert printed("") == expected

@@ -7,3 +7,5 @@ HOLD = COUNT + "import os, time\nwhile not os.path.exists('go'): time.sleep(0.02
 """Lines that count, and wait for the file `go`."""
 GATE = "import os, time\nopen('started', 'w').close()\nwhile not os.path.exists('go'): time.sleep(0.05)"
 """Lines that create the file `started`, and wait for the file `go`."""
+HAS_HOOK = "__import__('sys').modules['lakeshore.tracking.accesses'].has_hook()"
+"""An expression that tells whether a kernel has installed the audit hook."""

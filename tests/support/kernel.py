@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Self
 
 import psutil
+import zmq
 from jupyter_client import KernelManager
 
 from support.cell_result import CellResult, Message
@@ -30,7 +31,12 @@ class Kernel:
 
     The kernel runs in `folder`, with the variables `env` and the LAKESHORE_HOME `home`. `spec` names its
     kernelspec, and `python` replaces the interpreter of that. Other options go to `subprocess.Popen`.
+
+    While `reuses` is set, cells may ask questions. The front end agrees to use an earlier job unless the
+    question names a difference, and declines anything else.
     """
+
+    reuses = False
 
     def __init__(
         self,
@@ -74,7 +80,7 @@ class Kernel:
 
         Unless they say otherwise, the cell cannot ask questions, and its error aborts no later cell.
         """
-        usual = {"silent": False, "store_history": True, "allow_stdin": False, "stop_on_error": False}
+        usual = {"silent": False, "store_history": True, "allow_stdin": self.reuses, "stop_on_error": False}
         content = {"code": code, "user_expressions": {}, **usual, **options}
         metadata = {} if cell_id is None else {"cellId": cell_id}
         request = self.client.session.msg("execute_request", content, metadata=metadata)
@@ -90,9 +96,19 @@ class Kernel:
 
     def receive(self) -> Message:
         """Return the next message that the kernel publishes, and add it to the result of its cell."""
+        if self.reuses:
+            self._answer_until_output()
         message = self.client.get_iopub_msg(timeout=self.timeout)
         self._result_for(message).add_message(message)
         return message
+
+    def _answer_until_output(self) -> None:
+        output, stdin = self.client.iopub_channel.socket, self.client.stdin_channel.socket
+        while stdin in zmq.select([output, stdin], [], [], self.timeout)[0]:
+            question = self.client.get_stdin_msg(timeout=self.timeout)
+            prompt = question["content"]["prompt"]
+            self._result_for(question).text += prompt
+            self.client.input("y" if "instead of running" in prompt and "differ now" not in prompt else "n")
 
     def read_until(self, request: str, condition: Callable[[CellResult], object]) -> CellResult:
         """Read output until what a cell has shown meets a condition."""

@@ -21,13 +21,17 @@ def kill_in(kernel, code):
 
 
 @contextlib.contextmanager
-def project(root):
-    """Give a function that starts kernels, which share the folder ``root/project`` and a store."""
+def project(root, *, reuses=False):
+    """Give a function that starts kernels, which share the folder ``root/project`` and a store.
+
+    See `Kernel` for `reuses`.
+    """
     started = []
     (root / "project").mkdir()
 
     def start(**env):
         started.append(kernel_with_extension(root / "project", root / "home", **env))
+        started[-1].reuses = reuses
         return started[-1]
 
     try:

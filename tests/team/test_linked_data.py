@@ -108,6 +108,7 @@ def test_a_cell_that_writes_to_linked_data_gets_a_copy_and_its_files_come_back(s
 def test_a_new_kernel_reuses_a_cell_until_its_linked_data_changes(shared, kernel, data):
     def run_in_new_kernel():
         new = shared.notebook("a")
+        new.reuses = True
         new.ok(f"from pathlib import Path; os.chdir({str(data.with_name('project'))!r})")
         n_bytes = new.ok(f"{RUN}\nn = len(Path('data/train.bin').read_bytes())", "n")
         new.close()

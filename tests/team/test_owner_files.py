@@ -163,6 +163,7 @@ def test_a_new_kernel_uses_an_earlier_job_until_its_input_changes(shared, member
         if text:
             (project / "in.txt").write_text(text)
         kernel = shared.notebook(name)
+        kernel.reuses = True
         jobs.append(kernel.ok(f"os.chdir({str(project)!r})", cell, "_lakeshore"))
     assert jobs[0] == jobs[1] != jobs[2]
     assert (project / "out.txt").read_text() == "other"

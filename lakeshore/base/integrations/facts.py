@@ -1,5 +1,4 @@
 """What an integration declares: plain facts about its library, and what each feature needs of it."""
-# ruff: noqa: SIM905 - a list would take a line for each name
 
 from __future__ import annotations
 
@@ -13,34 +12,6 @@ from typing import Final, NamedTuple
 from lakeshore.base.integrations.libraries import version_of
 
 _NOTHING: Final = "(?!)"
-
-# The keys of `Integration.read_only`. They match ``"module"``, and the first also ``"module:Class"``.
-FUNCTIONS_AND_METHODS: Final = ".*"
-FUNCTIONS_ONLY: Final = "[^:]*"
-
-# Its values: the names that libraries usually give to calls which leave their arguments unchanged.
-BASIC_CALLS: Final = frozenset(
-    """
-    print pprint display repr str len type id float int bool round abs format isinstance range enumerate zip
-    list tuple dict set sorted iter next min max sum any all Counter items keys values get join
-    count title info summary sample mean median groupby filter
-    """.split()
-)
-ARRAY_CALLS: Final = BASIC_CALLS.union(
-    "std var quantile unique bincount select astype size item tolist reshape squeeze".split()
-)
-PLOT_CALLS: Final = BASIC_CALLS.union(
-    """
-    plot hist bar barh box boxplot line scatter imshow matshow heatmap figure subplot subplots set_title
-    xlabel ylabel legend axis show
-    """.split()
-)
-TABLE_CALLS: Final = (ARRAY_CALLS | PLOT_CALLS).union(
-    """
-    head tail describe glimpse value_counts nunique n_unique isna isnull notna null_count duplicated corr agg
-    memory_usage group_by sort_values sort_index nlargest to_string to_frame to_pandas
-    """.split()
-)
 
 
 class Trait(enum.Enum):
@@ -91,11 +62,6 @@ class Integration(NamedTuple):
         Further functions that a resuming cell may skip: they only act outside, or a snapshot has their state.
     unrepeatable_calls : pattern
         Functions that another process must not repeat, because their compiled code opens a connection.
-    read_only : mapping
-        The functions and methods that leave their arguments unchanged. Each key is a regular expression for
-        their owners, as ``"module"`` or ``"module:Class"``.
-    tensor_getters : collection of str
-        Those of these methods that only return tensors, whatever else their object contains.
     attribute_tables : collection of str
         The dicts of its objects in which ``__getattr__`` finds further attributes.
     plain_loaders : collection of str
@@ -120,8 +86,6 @@ class Integration(NamedTuple):
     carried_calls: str = _NOTHING
     resumable_calls: str = _NOTHING
     unrepeatable_calls: str = _NOTHING
-    read_only: Mapping[str, Collection[str]] = {}
-    tensor_getters: Collection[str] = ()
     attribute_tables: Collection[str] = ()
     plain_loaders: Collection[str] = ()
     default_paths: Mapping[str, str] = {}

@@ -17,8 +17,6 @@ from lakeshore.cell_jobs.held.commands import release_at_exit
 from lakeshore.cell_jobs.held.job_results import JobResults
 from lakeshore.cell_jobs.held.variables import HeldVariables, Link
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
-from lakeshore.cell_jobs.reuse.lineage import Job
-from lakeshore.cell_jobs.reuse.repeats import unstored_by
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.oversized_results import groups_of
@@ -46,7 +44,7 @@ def held_variables_of(shell: Any) -> HeldVariables:
     """Return the kernel's record of held variables, which the first job creates."""
     session = session_of(shell)
     if session.hook.held_variables is None:
-        session.hook.held_variables = HeldVariables(shell, session.lineage.variables, download.fetch)
+        session.hook.held_variables = HeldVariables(shell, download.fetch)
         atexit.register(release_at_exit, session)
     return session.hook.held_variables
 
@@ -67,15 +65,14 @@ class ResultApplier:
             self._link.stored_cells.add(inputs.cell["file"])
             if earlier is not None:
                 register_sources(self._shell, with_known_lines(sources_of(earlier.cell)))
-                self._notes += restore_inputs(earlier, inputs, self._session.lineage)
-                self._session.jobs.has_restored |= bool(earlier.redrawn)
+                self._notes += restore_inputs(earlier, inputs)
             return self.apply(result, inputs, earlier)
 
     def apply(self, result: Result, inputs: Inputs, earlier: Earlier | None) -> Applied:
         """Apply a result to `inputs.table`, which is numbered as in the job. Call it without interrupts."""
         shell = self._shell
         jobs = self._session.jobs
-        lineage = self._session.lineage
+        light = self._session.light
         ending = result.ending
         cell = inputs.cell if earlier is None else earlier.cell
         is_own = earlier is None or earlier.envelope.cfg["process"] == jobs.process
@@ -96,22 +93,11 @@ class ResultApplier:
             digests = {name: input_digest(value, shell.user_ns) for name, value in changed.items()}
             jobs.note_loaded(self._id, digests)
             self._notes += job_results.record_snapshot(result.snapshot["superseded"], applied)
-        lineage.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
+        light.imports |= dict.fromkeys(name for name in cell["own_imports"] if name in sys.modules)
         read = {*cell["firm"], *inputs.job_inputs.claims}
         touched.update(applied.assigned, ending.get("descriptions", ()))
         changes = {name: LastChange(self._id, name in read) for name in touched}
-        is_complete = result.snapshot is None and not ending["traceback"]
-        job = Job(
-            origin=cell["identity"].get("repeats", self._id) if is_complete else self._id,
-            assigned=frozenset(applied.assigned),
-            given=frozenset(inputs.names),
-            changes=changes,
-            may_redraw=bool(unstored_by(ending)),
-            has_entropy=ending.get("has_entropy", False),
-            code=cell["code"],
-            is_complete=is_complete,
-        )
-        lineage.note_job(job)
+        light.note_job(applied.assigned, changes)
         return applied
 
 

@@ -7,6 +7,7 @@ import functools
 import gc
 import sys
 from collections.abc import Collection, Mapping
+from pathlib import Path
 from typing import Any, Final
 
 from IPython.core.error import UsageError
@@ -15,7 +16,7 @@ from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import nearest, some, timestamp
-from lakeshore.cell_jobs.client import background, lookups, observing, page_notice, resend
+from lakeshore.cell_jobs.client import background, lookups, page_notice, resend
 from lakeshore.cell_jobs.client import code as cell_code
 from lakeshore.cell_jobs.client.apply_result import Result, ResultApplier, held_variables_of
 from lakeshore.cell_jobs.client.attach import Attachment
@@ -28,14 +29,12 @@ from lakeshore.cell_jobs.client.numbering import digests_of
 from lakeshore.cell_jobs.client.outputs import Follower
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.client.status import Status
-from lakeshore.cell_jobs.client.submission import Prepared, Submitter, waits_for_all
+from lakeshore.cell_jobs.client.submission import Prepared, Submitter
 from lakeshore.cell_jobs.debugging import attach_frames
 from lakeshore.cell_jobs.held.unfetch import hold_as_for
 from lakeshore.cell_jobs.reuse.cell_identity import cell_tag
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
 from lakeshore.cell_jobs.reuse.kernel_jobs import CellKey
-from lakeshore.cell_jobs.reuse.moved_cells import former_folders
-from lakeshore.cell_jobs.reuse.repeats import role_of
 from lakeshore.cell_jobs.variables import require_consent
 from lakeshore.cells.ending import Applied
 from lakeshore.cells.opened import written
@@ -51,7 +50,7 @@ from lakeshore.errors import (
     VariableGone,
 )
 from lakeshore.notebook import job_refs
-from lakeshore.notebook.notes import Remark, listed
+from lakeshore.notebook.notes import listed
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.space import warn_if_low
 from lakeshore.notebook.submit.source import FUTURES
@@ -65,9 +64,11 @@ from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, FRAMES, VALUE
-from lakeshore.worker.used_folders import account_id
+from lakeshore.worker import used_folders
 
 _MANY_MODULES: Final = 200
+_record_folder: Final = functools.lru_cache(maxsize=1)(used_folders.record)
+"""Lets a worker recognize that a job's directory has been moved."""
 
 
 class Run:
@@ -93,11 +94,13 @@ class Run:
         """Run the cell. Return the error that it raised, or None."""
         __tracebackhide__ = True
         require_cell_worker(self._plane, self._queue, "%%lakeshore run", "use %%lakeshore submit")
-        self._session.observe_all()
+        if self._options.fresh and self._options.attach is not None:
+            raise UsageError(
+                "--fresh starts a new job and --attach reuses an earlier one. Pass only one of them."
+            )
         cell = self.prepare(header, body, number)
         if cell is None:
             return None
-        observing.note_run(self._shell)
         self.notes += mistaken_queue_notes(self._options)
         if self._options.grid:
             from lakeshore.cell_jobs.sweeps.command import GridRun  # it would delay every first cell
@@ -179,9 +182,9 @@ class Run:
         after = self._ids_of(options.after)
         after_any = self._ids_of(options.after_any)
         self._session.unloaded.check_needs(code.reads, [*after, *after_any])
-        tag_in = functools.partial(cell_tag, code.tree, is_quiet=code.is_quiet, placement=host.placement())
-        key = CellKey(tag_in(), _cell_id(shell))
-        former_tags = {folder: tag_in(former=folder) for folder in former_folders()}
+        tag = cell_tag(code.tree, is_quiet=code.is_quiet, placement=host.placement())
+        key = CellKey(tag, _cell_id(shell))
+        _record_folder(str(Path.cwd()))
         wanted = self._session.wanted.setdefault(key.tag, Wanted())
         if options.background or options.grid or not loads:
             wanted.can_ask = False
@@ -194,12 +197,12 @@ class Run:
             options.env, may_retry, is_hosted, wanted=wanted, shares_files=options.share_files
         )
         place = origin(shell, number=number, source=f"{header}\n{body}")
-        place["account"] = account_id()
+        place["account"] = used_folders.account_id()
         if isinstance(key.id, str):
             place["cell_id"] = key.id
         self._held_variables.tidy()
         count = int(number.partition(".")[0])
-        return Prepared(code, key, job_options, count, place, after, after_any, former_tags)
+        return Prepared(code, key, job_options, count, place, after, after_any)
 
     def _ids_of(self, refs: list[str]) -> tuple[str, ...]:
         namespace = self._shell.user_ns
@@ -223,21 +226,13 @@ class Run:
         namespace = self._shell.user_ns
         inputs = self.collect(cell)
         attachment = Attachment(self._shell, self._options, self._plane, self._queue)
-        role = role_of(cell.code.tree, namespace, is_automatic=False)
-        earlier = attachment.find(inputs, cell.key, role)
-        if earlier is not None and self._options.attach is None and not waits_for_all(earlier.envelope, cell):
-            why = f"the earlier job {earlier.row['id']} was not submitted to run after the same jobs"
-            attachment.notes.append(Remark(f"the cell runs as a new job, because {why}"))
-            earlier = None
-        if earlier is None:
-            attachment.ask_about_moved(cell)
+        earlier = attachment.find(cell, inputs)
         attachment.ask_about_previous(cell, [] if earlier is None else [earlier.row["id"]])
         if earlier is None:
             self.notes += _detached_notes(self._session.jobs.take_detached(inputs.names))
             with self.submitter() as submitter:
                 id = submitter.add(cell, inputs)
             self._submitter = submitter
-            self.notes += self._session.late_start_notes(inputs.names)
         else:
             id = earlier.row["id"]
             self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
@@ -248,6 +243,7 @@ class Run:
             # They are no inputs of that job, so its values must not replace them.
             inputs.names = [name for name in inputs.names if name not in earlier.unused]
         attachment.settle_previous()
+        self._session.jobs.started.add(cell.key)
         self.notes += self._session.unloaded.notes({*inputs.names, *cell.code.reads}, reader=cell.key)
         self.notes += attachment.notes + inputs.notes
         inputs.parcel.parts.clear()  # the pickles may be large, and the job may run for hours

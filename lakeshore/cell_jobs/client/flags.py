@@ -44,9 +44,12 @@ def add_run(p: Parser) -> None:
     add("queue", nargs="?", metavar="QUEUE", help="queue name (default: LAKESHORE_QUEUE, or 'default')")
     add(
         "--attach",
+        nargs="?",
+        const=True,
+        type=nonempty_text,
         metavar="JOB",
-        help="reuse the earlier job JOB instead of starting a new one, even if the cell's inputs have "
-        "changed",
+        help="reuse the cell's earlier job, or the job JOB, without asking, even if the inputs have changed. "
+        "A cell that has no earlier job runs as usual.",
     )
     add(
         "--background",
@@ -89,7 +92,7 @@ def mistaken_queue_notes(options: argparse.Namespace) -> list[str]:
 def _job_of_cell(p: Parser) -> None:
     """Add the options that apply to each job of a cell."""
     add = p.add_argument
-    add("--fresh", action="store_true", help="start a new job, even if an earlier job has the same inputs")
+    add("--fresh", action="store_true", help="start a new job, without looking for an earlier one")
     add("--replace", action="store_true", help="cancel this cell's unfinished earlier jobs without asking")
     add("-n", "--name", type=nonempty_text, help="job name")
     add(

@@ -15,7 +15,6 @@ import os
 import subprocess
 import sys
 from collections import deque
-from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -23,13 +22,12 @@ from IPython.core.error import UsageError
 
 from lakeshore.analysis.cell_names import CellNames
 from lakeshore.analysis.parsing import parse_source
-from lakeshore.analysis.scopes import names_in
+from lakeshore.analysis.scopes import DEFINITIONS, names_in
 from lakeshore.analysis.set_order import Reading, Use, readings_in
+from lakeshore.analysis.syntax import root_name
 from lakeshore.analysis.terms import UNKNOWN, Term
 from lakeshore.base.patching import tolerating
 from lakeshore.base.short_ids import shorten_ids
-from lakeshore.cell_jobs.reuse.derivations import Derivations
-from lakeshore.cell_jobs.reuse.reach import Reach
 
 _SEED_AT_IMPORT: Final = os.environ.get("PYTHONHASHSEED", "")
 _MOST_CELLS: Final = 500
@@ -74,9 +72,8 @@ class HashGuard:
     A cell is analyzed only when the other side has run one, so a notebook without jobs pays nothing.
     """
 
-    def __init__(self, shell: Any, variables: Derivations) -> None:
+    def __init__(self, shell: Any) -> None:
         self._shell = shell
-        self._variables = variables
         self._in_kernel: deque[_Cell] = deque(maxlen=_MOST_CELLS)
         self._in_jobs: deque[_Cell] = deque(maxlen=_MOST_CELLS)
 
@@ -124,9 +121,10 @@ class HashGuard:
             if not any(cell.has_readings for cell in others):
                 return []
             own = self._readings(tree)
-            gets_hashes = any(each.use is Use.HASH for each in own) and self._gets_hashes(tree)
+            hashed = self._hashed() if any(each.use is Use.HASH for each in own) else set()
+            gets_hashes = not hashed.isdisjoint(CellNames(tree, parse_source, 0).reads)
             for other in _current(others, tree) if own else ():
-                keeps_hashes = self._have_hashes(names_in([other], ast.Store))
+                keeps_hashes = not hashed.isdisjoint(names_in([other], ast.Store))
                 for ours, theirs in itertools.product(own, self._readings(other)):
                     may_meet = gets_hashes or (keeps_hashes and ours.term.text == theirs.term.text)
                     conflict = _conflict(ours, theirs, may_meet=may_meet)
@@ -135,18 +133,35 @@ class HashGuard:
         certain_last = sorted(found, key=lambda conflict: conflict.is_certain)
         return list({conflict.text: conflict for conflict in certain_last}.values())
 
-    def _gets_hashes(self, tree: ast.Module) -> bool:
-        """Return whether a cell reads a variable that a plain cell has computed with `hash`."""
-        reach = Reach(self._shell.user_ns)
-        reach.add(CellNames(tree, parse_source, 0).reads)
-        return self._have_hashes(reach.variables)
-
-    def _have_hashes(self, names: Iterable[str]) -> bool:
-        entries = self._variables.entries_of(names)
-        return any(self._variables.present_trace(name, entry).has_hashes for name, entry in entries.items())
+    def _hashed(self) -> set[str]:
+        """Return the variables that plain cells have computed with `hash`, and the code that reads them."""
+        names: set[str] = set()
+        for statement in (each for cell in self._in_kernel for each in cell.tree.body):
+            has_hashes = not names.isdisjoint(names_in([statement], ast.Load))
+            if not has_hashes and not isinstance(statement, DEFINITIONS):
+                has_hashes = any(each.use is Use.HASH for each in self._readings(ast.Module([statement], [])))
+            if has_hashes:
+                names |= _written_by(statement)
+            else:
+                names -= names_in([statement], ast.Store)
+        return names
 
     def _readings(self, tree: ast.Module) -> list[Reading]:
         return list(filter(_may_differ, readings_in(tree, self._shell.user_ns)))
+
+
+def _written_by(statement: ast.stmt) -> set[str]:
+    """Return the variables that a statement defines, assigns or changes, as in ``keys.append(key)``."""
+    if isinstance(statement, DEFINITIONS):
+        return {statement.name}
+    targets: list[ast.expr] = []
+    for node in ast.walk(statement):
+        match node:
+            case ast.Name(ctx=ast.Store()) | ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
+                targets.append(node)
+            case ast.Expr(value=ast.Call(func=ast.Attribute() as method)):
+                targets.append(method)
+    return set(map(root_name, targets))
 
 
 def _current(cells: deque[_Cell], new: ast.Module) -> list[ast.Module]:

@@ -18,9 +18,7 @@ from lakeshore.cell_jobs.client.numbering import Numbering, digests_of, number_l
 from lakeshore.cell_jobs.client.restore import restore_in_place
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.client.unloaded import changed_by
-from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
-from lakeshore.cell_jobs.reuse.stale_files import Differences
-from lakeshore.cell_jobs.reuse.variables import compare_variables, same_timers
+from lakeshore.cell_jobs.reuse.earlier_cells import Earlier, differing_variables
 from lakeshore.cells.load import is_input
 from lakeshore.cells.pickling.changes import names_holding
 from lakeshore.cells.pickling.input_digests import input_digest
@@ -111,31 +109,26 @@ class InPlace:
             replaced = self._apply(result, inputs, numbering)
         # The job's list of its changes omits a variable if it has changed a very deep part of it.
         self._edited |= (differing & ours.keys() & replaced) - results
-        needed = {*self._job.cell["firm"]} - same_timers(self._job.cell, inputs.cell)
+        needed = {*self._job.cell["firm"]}
         others = sorted((differing & needed & ours.keys()) - results - replaced)
         if others:
             self._notes.append(f"the job used other values of {listed(others)} than the notebook has now")
         return True
 
     def _is_equivalent(self, inputs: Inputs, differing: set[str]) -> bool:
-        """Return whether the inputs differ only as they did when the cell attached to the job, or by chance.
+        """Return whether the inputs differ only as they did when the cell attached to the job.
 
         The notebook then gets the job's inputs too, as it would without ``--background``.
         """
         job = self._job
-        found = Differences()
-        job.redrawn = compare_variables(job.cell, inputs.cell, {}, job.unused, set, found)
+        marks = session_of(self._shell).unloaded.marks.get(job.row["id"])
+        if marks is None or "sweep" in job.envelope.cfg or differing & job.unused:
+            return False
         labels = {f"`{name}`" for name in differing}
-        if differing & job.unused or not labels.issuperset([*found.changed, *found.unsure]):
+        if not labels.issuperset(differing_variables(job.cell, inputs.cell, {}, job.unused)):
             return False
-        unloaded = session_of(self._shell).unloaded
-        marks = unloaded.marks.get(job.row["id"])
-        if marks is None:
-            return differing <= {*job.redrawn, *same_timers(job.cell, inputs.cell)}
         ours = digests_of(inputs.cell)
-        if not all(name in ours and marks.get(name) == ours[name] for name in differing):
-            return False
-        return "sweep" not in job.envelope.cfg or differing <= set(job.redrawn)
+        return all(name in ours and marks.get(name) == ours[name] for name in differing)
 
     def _restore(self, numbering: Numbering, restorable: Collection[str]) -> bool:
         """Give the `restorable` variables the job's inputs. Return whether the table then has all."""

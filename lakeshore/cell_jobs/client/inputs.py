@@ -18,7 +18,7 @@ from lakeshore.analysis.bytecode import string_constants
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.excerpts import excerpt
 from lakeshore.analysis.module_source import modules_imported
-from lakeshore.analysis.parsing import compile_source, parse_source
+from lakeshore.analysis.parsing import compile_source
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.client.collector import Collector
@@ -27,16 +27,14 @@ from lakeshore.cell_jobs.client.hashes import kernel_seed
 from lakeshore.cell_jobs.client.modules import Modules, cache_notes
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.held.job_inputs import JobInputs, base_name
-from lakeshore.cell_jobs.held.placeholder import Placeholder
 from lakeshore.cell_jobs.held.variables import HeldVariables, Link
-from lakeshore.cell_jobs.reuse.cell_identity import identify_inputs, identify_variable
-from lakeshore.cell_jobs.reuse.clock_use import clock_of
-from lakeshore.cell_jobs.reuse.lineage import Lineage
+from lakeshore.cell_jobs.reuse.cell_identity import identify_inputs
+from lakeshore.cell_jobs.reuse.light_record import LightRecord
 from lakeshore.cells.clients import lending
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.pickling.table import Table, without_collections
-from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource, VariableIdentity
+from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource
 from lakeshore.cells.settings import environment, of_notebook, unread
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
@@ -51,8 +49,6 @@ from lakeshore.tracking.accesses import LONGEST_PATH
 from lakeshore.wire.last_changes import LastChange
 from lakeshore.wire.parcel_records import Kind, label_of, records_to_stored
 
-BESIDE_BYTES: Final = 16 * 1024 * 1024
-"""The total size limit for variables that are stored because they share random numbers with the inputs."""
 _LONGEST_SCRIPT: Final = 16 * 1024
 
 
@@ -142,10 +138,10 @@ def collect_reachable(
     fetches_all: bool = False,
 ) -> Inputs:
     """Return a cell's inputs. Fetch the held groups that a job cannot get otherwise, or all that it needs."""
-    lineage = session_of(held_variables.shell).lineage
+    light = session_of(held_variables.shell).light
     while True:
         job_inputs = JobInputs(held_variables, link, overwritten={*code.own, *code.deletes})
-        inputs = collect(held_variables.shell, lineage, code, count, options, job_inputs)
+        inputs = collect(held_variables.shell, light, code, count, options, job_inputs)
         has_fetched = job_inputs.fetch_unreachable() or (fetches_all and job_inputs.fetch_all())
         if not has_fetched:
             return inputs
@@ -153,7 +149,7 @@ def collect_reachable(
 
 @without_collections()
 def collect(
-    shell: Any, lineage: Lineage, code: Code, count: int, options: JobOptions, job_inputs: JobInputs
+    shell: Any, light: LightRecord, code: Code, count: int, options: JobOptions, job_inputs: JobInputs
 ) -> Inputs:
     """Pack a cell's settings and the variables that it reads, directly or through the notebook's functions.
 
@@ -174,22 +170,16 @@ def collect(
     names = [name for name in packer.probes if Kind.VARIABLE.includes(name)]
     texts = [*code.texts, *collector.texts]
 
-    changed = of_notebook.variables(lineage.set_by_imports, options.allowed)
+    changed = of_notebook.variables(light.set_by_imports, options.allowed)
     stored, private = of_notebook.split(changed, options.allowed)
-    imports = of_notebook.imports(lineage.imports, variables_in(namespace).values())
+    imports = of_notebook.imports(light.imports, variables_in(namespace).values())
     digests = {name: probe.digest for name, probe in packer.probes.items()}
     environ = environment.named_in(texts) | stored | private
     if kernel_seed() is not None:
         environ["PYTHONHASHSEED"] = kernel_seed()
     held = job_inputs.held_digests(digests)
-    identity = identify_inputs(digests, namespace, lineage, imports=imports, environ=environ, held=held)
+    identity = identify_inputs(digests, light, imports=imports, environ=environ, held=held)
     own.identify(identity, collector.modules, packer)
-    identity["related"] = _add_beside(packer, names, namespace, lineage)
-    identity["beside"] = {name: related["origin"] for name, related in identity["related"].items()}
-    trees = [code.tree, *filter(None, map(parse_source, code.inner))]
-    clock = clock_of(trees, names, namespace, lineage.variables)
-    identity["uses_date"] = clock.uses_date
-    identity["timers"] = clock.timers
 
     # Variables that a new kernel may lack come last, so that they do not change the numbers of other objects.
     bases = set(map(base_name, job_inputs.groups))
@@ -237,7 +227,7 @@ def collect(
         records=records_to_stored(parcel.records),
         required=[name for name in names if name in required],
         firm=sorted((packer.probes.keys() if collector.reads_any else collector.firm) - bases),
-        assigned_here=lineage.variables.assigned_here(collector.firm),
+        assigned_here=light.assigned_here(collector.firm),
         deletes=sorted(code.deletes & namespace.keys()),
         sources=_sources(shell, file, collector, in_code),
         texts=[packer.hidden.redacted(line, ()) if packer.hidden else line for line in _lines_of(texts)],
@@ -288,7 +278,7 @@ def collect(
         reads_any=collector.reads_any,
         references=packer.references,
         job_inputs=job_inputs,
-        last_changes=lineage.variables.last_changes({*collector.firm, *job_inputs.claims}),
+        last_changes=light.last_changes({*collector.firm, *job_inputs.claims}),
         notes=notes,
     )
 
@@ -297,24 +287,6 @@ def _lines_of(texts: list[str]) -> list[str]:
     """Return `Cell.texts`. A query or a script has several lines, whereas a long text is data."""
     lines = (line.strip() for text in texts if len(text) < _LONGEST_SCRIPT for line in text.splitlines())
     return sorted({line for line in lines if len(line) < LONGEST_PATH and is_usable_path(line)})
-
-
-def _add_beside(
-    packer: Packer, names: list[str], namespace: dict[str, Any], lineage: Lineage
-) -> dict[str, VariableIdentity]:
-    """Add the variables that share random numbers with `names`, as far as they fit, and identify them."""
-    identities: dict[str, VariableIdentity] = {}
-    if lineage.late_since is not None:  # a later kernel could not tell whether they are from the same code
-        return identities
-    room = BESIDE_BYTES
-    for name, entry in lineage.variables.drawn_with(names).items():
-        if type(namespace[name]) is Placeholder:  # it is too large, or cannot be pickled
-            continue
-        probe = packer.add(Kind.BESIDE.name_for(name), namespace[name], limit=room, loose=True)
-        if probe is not None:
-            room -= probe.size
-            identities[name] = identify_variable(name, probe.digest, entry, lineage)
-    return identities
 
 
 def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> None:

@@ -16,7 +16,7 @@ from blake3 import blake3
 from lakeshore.analysis.module_source import digests_of
 from lakeshore.analysis.modules import is_own, is_own_source, loaded_own_modules, namespace_of
 from lakeshore.cell_jobs.client.code import Code
-from lakeshore.cell_jobs.reuse.statement import digest_of_repr
+from lakeshore.cell_jobs.reuse.cell_identity import digest_of_repr
 from lakeshore.cells.module_state import left_behind
 from lakeshore.cells.own_modules.unverified import unverified
 from lakeshore.cells.parcel import Packer

@@ -56,7 +56,7 @@ def _on_this_machine(stored: StoredFacts) -> list[str]:
         now = time_stamp_of(path)
         if now is None or use.stamp is None or now.has_size_and_time_of(use.stamp):
             continue
-        if files.name_of(path) not in keys and files.check(path, use) == "differs":
+        if files.name_of(path) not in keys and files.has_changed(path, use):
             names.append(files.name_of(path))
     notes = [f"{_CHANGED.format(some(names))}. {_OWN_NAMES}"] if names else []
     if keys:

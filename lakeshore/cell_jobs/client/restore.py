@@ -11,37 +11,26 @@ from typing import Any
 
 from lakeshore.cell_jobs.client.holders import old_holders
 from lakeshore.cell_jobs.client.inputs import Inputs
-from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
-from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
-from lakeshore.cell_jobs.reuse.lineage import Lineage
-from lakeshore.cell_jobs.reuse.variables import equal_beside, is_held_alike, may_restore_beside, same_timers
+from lakeshore.cell_jobs.reuse.earlier_cells import Earlier, is_same
 from lakeshore.cells.ending import apply, pack_changes, variables_in
 from lakeshore.cells.load import inputs_of, is_input
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling.changes import Watch
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.request import Cell
-from lakeshore.notebook.notes import Remark, listed
-from lakeshore.wire.parcel_records import Kind, Record, label_of, records_from_stored
+from lakeshore.notebook.notes import listed
+from lakeshore.wire.parcel_records import Kind, Record, records_from_stored
 
 
-def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[str]:
+def restore_inputs(earlier: Earlier, inputs: Inputs) -> list[str]:
     """Restore the inputs that differ from the job's, and number `inputs.table` as it did. Return notes."""
     table = inputs.table
     namespace = table.namespace
     old = earlier.cell["identity"]["variables"]
     new = inputs.cell["identity"]["variables"]
-    timers = same_timers(earlier.cell, inputs.cell)  # later cells may measure from them too
-    compared = [name for name in inputs.names if name in old and name not in timers]
-    differing = [name for name in compared if old[name]["content"] != new[name]["content"]]
-    entries = lineage.variables.entries_of(inputs.names)
-    equal = equal_beside(earlier.cell, inputs.cell)
-    # A variable that is a part of an input is restored with that input.
-    related = {
-        name: entry
-        for name, entry in lineage.variables.drawn_with(differing).items()
-        if name not in inputs.names and name not in equal and id(namespace[name]) not in table.numbers
-    }
+    differing = [
+        name for name in inputs.names if name in old and old[name]["content"] != new[name]["content"]
+    ]
 
     alike = _numbered_alike(earlier.cell, inputs.cell)
     table.truncate(1 + sum(alike.values()))  # number 0 is the namespace
@@ -53,44 +42,14 @@ def restore_inputs(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> list[s
     namespace.update(copies)
     notes = old_holders(replaced, namespace)
 
-    restored = _restore_related(earlier, inputs, related)
-    lineage.variables.note_restored(entries | {name: related[name] for name in restored})
-    different = [name for name in differing if not is_held_alike(old[name], new[name])]
+    different = [name for name in differing if not is_same(old[name], new[name])]
     if different:
-        cause = "unseeded random values" if set(different) <= set(earlier.redrawn) else "different values"
-        remark = Remark(
-            f"these variables had {cause} in the notebook, so the job's values were restored: "
-            f"{listed([*different, *restored])}"
-        )
-        notes.insert(0, remark)
-    held = _in_held_groups(earlier.cell)
-    rest = [name for name in related if name not in restored and name not in held]
-    if rest:
-        notes.append(
-            f"{listed(rest)} came from the same random draw as the restored variables but could not be "
-            "restored, so the values may no longer match. Set a seed, or run the cell with --fresh"
+        notes.insert(
+            0,
+            f"the job's values of {listed(different)} have replaced the notebook's. Variables that the cell "
+            "does not use keep their values, even if they come from the same random draw",
         )
     return notes
-
-
-def would_mix_draws(earlier: Earlier, inputs: Inputs, lineage: Lineage) -> bool:
-    """Return whether restoring a job's random inputs would leave out a large result of the same draw."""
-    restored = {*inputs.names, *earlier.cell["identity"]["beside"], *_in_held_groups(earlier.cell)}
-    for name, entry in lineage.variables.drawn_with(earlier.redrawn).items():
-        value = inputs.table.namespace[name]
-        is_stored = type(value) is not Placeholder or claim_of(value).can_fetch
-        if entry.is_from_job and is_stored and name not in restored:
-            return True
-    return False
-
-
-def _in_held_groups(cell: Cell) -> set[str]:
-    """Return the variables that are restored with the held groups of a job."""
-    names: set[str] = set()
-    for given in cell["resident"]["groups"] if "resident" in cell else ():
-        variables = given["group"]["variables"]
-        names.update(name for name, each in variables.items() if each["why_not_stored"] is None)
-    return names
 
 
 def _load(earlier: Earlier, table: Table, is_wanted: Callable[[Record], bool]) -> dict[str, Any]:
@@ -164,15 +123,3 @@ def _load_copies(
         for name, value in copies.items()
         if name in inputs.names and (name in differing or name in numbered or id(value) in table.numbers)
     }
-
-
-def _restore_related(earlier: Earlier, inputs: Inputs, related: Collection[str]) -> list[str]:
-    """Restore the variables that were stored beside the job's inputs. Return their names."""
-    table = inputs.table
-    # A variable that other code has assigned in this kernel must keep its value.
-    names = (name for name in related if may_restore_beside(earlier.cell, inputs.cell, name))
-    wanted = set(map(Kind.BESIDE.name_for, names))
-    loaded = _load(earlier, table, lambda record: record.name in wanted)
-    restored = {label_of(name): value for name, value in loaded.items()}
-    table.namespace.update(restored)
-    return list(restored)

@@ -41,7 +41,6 @@ from lakeshore.queues.notice import NotifyWarning, submit_with_notice
 from lakeshore.shipping.upload import LABEL
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.parcel_records import Kind
-from lakeshore.worker.used_folders import UsedFolder
 
 _kernel_id = functools.cache(traceable_id)
 """Lets a worker on the same machine notice that this kernel was killed."""
@@ -64,8 +63,6 @@ class Prepared(NamedTuple):
         The ``origin`` option of its jobs.
     after, after_any : tuple of str
         The jobs that must have succeeded, or only finished, before it starts.
-    former_tags : dict
-        The tag that it would have had in each of the `moved_cells.former_folders`.
     idempotency_key, delay, result
         Set by ``%%lakeshore submit``: its ``--key`` and ``--delay``, and the `result` of `run_cell`.
     """
@@ -77,7 +74,6 @@ class Prepared(NamedTuple):
     place: dict[str, Any]
     after: tuple[str, ...]
     after_any: tuple[str, ...]
-    former_tags: dict[UsedFolder, str]
     idempotency_key: str | None = None
     delay: float = 0.0
     result: str | None = None

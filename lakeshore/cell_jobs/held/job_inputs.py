@@ -140,13 +140,10 @@ class JobInputs:
         """Return what identifies the job's held variables, given the digests of the values that are sent."""
         held_variables = self._held_variables
         namespace = held_variables.shell.user_ns
-        absent = {name for name, value in namespace.items() if type(value) is Placeholder}
-        held = HeldDigests(unfetched={}, fetched={}, unstored=set(), absent=absent)
+        held = HeldDigests(unfetched={}, fetched={})
         for name, claim in self.claims.items():
             bases = {key: digests.get(base_name(group)) for key, group in claim.identified_groups().items()}
             held.unfetched[name] = held_digest(claim.name, digests.get(name), bases)
-            if not claim.can_fetch:
-                held.unstored.add(name)
         for name in (held_variables.fetched.keys() & digests.keys()) - self.claims.keys():
             fetched = held_variables.fetched[name]
             if fetched.digest == fast_digest(namespace[name], namespace):

@@ -16,7 +16,6 @@ from lakeshore.base.graphs import reached_from
 from lakeshore.base.locks import RLock
 from lakeshore.base.text import size
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
-from lakeshore.cell_jobs.reuse.derivations import Derivations
 from lakeshore.cells.pickling.table import MISSING
 from lakeshore.cells.resident.mirror import ObjectMirror
 from lakeshore.cells.resident.request import is_value_name
@@ -269,9 +268,7 @@ class HeldVariables:
         The file names of the code that the front end has run for its own purposes.
     """
 
-    def __init__(
-        self, shell: Any, derivations: Derivations, fetch: Callable[[HeldVariables, list[Group]], None]
-    ) -> None:
+    def __init__(self, shell: Any, fetch: Callable[[HeldVariables, list[Group]], None]) -> None:
         self.shell = shell
         self.lock = RLock()
         self.groups: dict[str, Group] = {}
@@ -281,7 +278,6 @@ class HeldVariables:
         self.hidden: dict[str, Placeholder] = {}
         self.is_in_statement = False
         self.tool_files: set[str] = set()
-        self._derivations = derivations
         self._fetch = fetch
         self._placeholders: weakref.WeakValueDictionary[Claim, Placeholder] = weakref.WeakValueDictionary()
         self._kept: dict[str, KeptContent] = {}
@@ -310,7 +306,6 @@ class HeldVariables:
             for key, value in place.copy().items():
                 if id(value) in new:
                     place[key] = new[id(value)]
-        self._derivations.rebind(new)
 
     def placeholder(self, name: str, group: Group | None = None, value: Any = MISSING) -> Placeholder:
         """Return a new placeholder."""

@@ -5,34 +5,29 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from blake3 import blake3
 
 from lakeshore.base.integrations import libraries, registry
-from lakeshore.cell_jobs.reuse import read_files, variable_digests
-from lakeshore.cell_jobs.reuse.derivations import Entry
-from lakeshore.cell_jobs.reuse.lineage import Lineage
-from lakeshore.cell_jobs.reuse.statement import digest_of_repr
+from lakeshore.cell_jobs.reuse import variable_digests
+from lakeshore.cell_jobs.reuse.light_record import LightRecord
 from lakeshore.cells import generators
-from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.request import CellIdentity, GeneratorIdentity, VariableIdentity
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.settings.of_notebook import SET_BY_THE_KERNEL
 from lakeshore.planes.place import environment_id
 from lakeshore.wire.parcel_records import SHELL, Kind
-from lakeshore.worker.used_folders import UsedFolder
-
-_SOURCE_BYTES: Final = 256 * 1024 * 1024
-"""The size limit for a variable whose content is compared because a random input was derived from it."""
 
 
-def cell_tag(
-    tree: ast.Module, *, is_quiet: bool, placement: Mapping[str, Any] | None, former: UsedFolder | None = None
-) -> str:
-    """Return the tag of this code's jobs in the present directory and environment, or in `former` ones."""
-    place = f"{Path.cwd()} {environment_id()}" if former is None else f"{former.path} {former.environment}"
-    same = f"{ast.dump(tree)} {is_quiet} {place}"
+def digest_of_repr(*parts: object) -> bytes:
+    """Return a digest of plain values. Jobs store it, so the types of the parts must not change."""
+    return blake3(repr(parts).encode("utf-8", "backslashreplace")).digest(16)
+
+
+def cell_tag(tree: ast.Module, *, is_quiet: bool, placement: Mapping[str, Any] | None) -> str:
+    """Return the tag of this code's jobs in the present directory and environment."""
+    same = f"{ast.dump(tree)} {is_quiet} {Path.cwd()} {environment_id()}"
     if placement is not None:
         same += f" {placement['directory']} {placement.get('python')}"
     digest = blake3(same.encode("utf-8", "backslashreplace")).hexdigest(10)
@@ -52,22 +47,15 @@ class HeldDigests(NamedTuple):
     ----------
     unfetched, fetched : dict
         The `held_digest` of each variable of the cell that has the value of held groups, by name.
-    unstored : set of str
-        Those that exist only in a worker's process, so that nothing is known about their content.
-    absent : set of str
-        All variables of the notebook whose values it lacks.
     """
 
     unfetched: dict[str, bytes]
     fetched: dict[str, bytes]
-    unstored: set[str]
-    absent: set[str]
 
 
 def identify_inputs(
     digests: Mapping[str, bytes],
-    namespace: dict[str, Any],
-    lineage: Lineage,
+    light: LightRecord,
     *,
     imports: Iterable[str],
     environ: environment.Changes,
@@ -85,25 +73,19 @@ def identify_inputs(
         The environment variables that the notebook has set, or that the code names.
     """
     variables = {}
-    sources: dict[str, bytes] = {}
     for name, digest in {**digests, **held.unfetched}.items():
         if name == SHELL or Kind.SETTING.includes(name):
             continue
-        entry = None if name in held.unstored else lineage.variables.entry(name)
-        variables[name] = identify_variable(name, digest, entry, lineage)
+        variables[name] = VariableIdentity(content=digest)
         if name in held.unfetched or name in held.fetched:
             variables[name]["held"] = held.fetched.get(name, digest)
-        if entry is not None and entry.trace.draws:
-            sources |= _sources(entry, namespace, lineage, held.absent)
     return CellIdentity(
         variables=variables,
-        sources=sources,
         environment=_environment(environ),
         modules={},
         versions=_versions(imports),
         settings=_settings(digests),
-        generators=_generators(digests, lineage),
-        beside={},
+        generators=_generators(digests, light),
     )
 
 
@@ -118,37 +100,6 @@ def held_digest(name: str, own: bytes | None, bases: Mapping[str, bytes | None])
         The digest of the base of each group that the variable needs, by its content or its version.
     """
     return digest_of_repr(name, own, sorted(bases.items()))
-
-
-def identify_variable(name: str, digest: bytes, entry: Entry | None, lineage: Lineage) -> VariableIdentity:
-    """Return the identity of a variable whose content has this digest."""
-    if entry is None:
-        return VariableIdentity(content=digest)
-    trace = lineage.variables.present_trace(name, entry)
-    if trace.draws and lineage.late_since is not None:  # see `lakeshore.cell_jobs.reuse.late_start`
-        return VariableIdentity(content=digest)
-    return VariableIdentity(
-        content=digest,
-        origin=entry.origin,
-        history=trace.history,
-        drawn=bool(trace.draws) and not trace.is_opaque,
-        # Without random numbers, the content shows a change, and the files only tell its cause.
-        files=read_files.to_stored(trace.files, hashes=bool(trace.draws)),
-        shapes=digest_of_repr(sorted(trace.shapes)),
-    )
-
-
-def _sources(entry: Entry, namespace: dict[str, Any], lineage: Lineage, absent: set[str]) -> dict[str, bytes]:
-    """Return the digests of the large data from which a variable was drawn, where they are available."""
-    digests = {}
-    for name, source in entry.trace.sources.items():
-        is_at_hand = name not in absent and lineage.variables.entry(name) is source
-        if source.large_content is None and is_at_hand and not source.trace.draws:
-            # An empty digest keeps a value that is too large from being read again for the next cell.
-            source.large_content = input_digest(namespace[name], namespace, _SOURCE_BYTES) or b""
-        if source.large_content:
-            digests[name] = source.large_content
-    return digests
 
 
 def _environment(environ: environment.Changes) -> dict[str, str | bytes | None]:
@@ -174,10 +125,10 @@ def _settings(digests: Mapping[str, bytes]) -> dict[str, bytes]:
     return settings
 
 
-def _generators(digests: Mapping[str, bytes], lineage: Lineage) -> dict[str, list[Any]]:
+def _generators(digests: Mapping[str, bytes], light: LightRecord) -> dict[str, list[Any]]:
     found = {}
     for module in generators.generators_of(registry.imported()):
         name = Kind.SETTING.name_for(process_settings.generator_label(module))
         if name in digests:
-            found[module] = list(GeneratorIdentity(digests[name], lineage.is_seeded(module)))
+            found[module] = list(GeneratorIdentity(digests[name], light.is_seeded(module)))
     return found

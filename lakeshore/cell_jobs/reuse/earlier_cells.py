@@ -1,233 +1,237 @@
-"""Find a job of the same cell with the same inputs, from an earlier kernel or an interrupted run."""
+"""Find the job of the same code whose inputs are closest to a cell's, and name the differences."""
 
 from __future__ import annotations
 
-import functools
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal
+from os.path import lexists
+from typing import Final
 
 from lakeshore import wire
-from lakeshore.cell_jobs.reuse import repeats
-from lakeshore.cell_jobs.reuse.kernel_jobs import CellKey, KernelJobs
-from lakeshore.cell_jobs.reuse.own_modules import comparable_with, compare_modules, differing_names
-from lakeshore.cell_jobs.reuse.sent_files import HostFiles
-from lakeshore.cell_jobs.reuse.stale_files import Differences, Files, LocalFiles, stale_files
-from lakeshore.cell_jobs.reuse.variables import compare_variables, unused_by
-from lakeshore.cells.request import Cell, GeneratorIdentity, cell_of, replay_digest
+from lakeshore.cell_jobs.reuse.stale_files import LocalFiles, stale_files
+from lakeshore.cells.oversized_results import groups_of
+from lakeshore.cells.parcel import PROGRESS_BAR
+from lakeshore.cells.request import Cell, GeneratorIdentity, VariableIdentity, cell_of
 from lakeshore.cells.settings import process_settings
-from lakeshore.cells.settings.environment import incidental
-from lakeshore.operations.metrics import status_of
-from lakeshore.operations.stored import StoredFacts
-from lakeshore.operations.summary import run_time
+from lakeshore.operations.stored import Ending, StoredFacts
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.space import has_lost_variables
+from lakeshore.shipping.file_versions import local_content
+from lakeshore.shipping.shipment import SentFiles
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import stored_envelope
-from lakeshore.wire.parcel_records import Kind
+from lakeshore.wire.parcel_records import Kind, label_of, records_from_stored
 
 MOST_JOBS: Final = 20
 """The number of most recent jobs with the same code that are compared."""
-WORTH_ASKING_SECONDS: Final = 10.0
-"""The user is only asked about an earlier job that is unfinished, or that ran for at least this long."""
+Loaded = Mapping[str, Mapping[str, bytes | None]]
+"""See `KernelJobs.inspected`."""
 _UNKNOWN_GENERATOR: Final = GeneratorIdentity(b"", is_seeded=False)
 
 
 @dataclass(slots=True)
 class Earlier:
-    """An earlier job of the same code, and how its inputs differ.
+    """An earlier job of the same code, and how its inputs differ. It may have further inputs.
 
     Attributes
     ----------
-    redrawn : list of str
-        Variables that differ only because of unseeded random numbers.
+    variables, others : list of str
+        The variables that differ, and the other inputs that do, in the words of a message.
+    overwritten : list of str
+        The files that it has written, and that have another content now.
     unused : set of str
         Variables that it got in case it looked them up by name, and did not.
     unstored : list of str
-        Variables that existed only in another kernel's process, if running the job again costs little.
-    is_repeated : bool
-        Whether its cell runs again whatever its inputs are; see `lakeshore.cell_jobs.reuse.repeats`.
+        Variables that it has left only in its process.
+    is_partial : bool
+        Whether it has succeeded without storing all of its results.
     """
 
     plane: Plane
     row: JobRow
     envelope: wire.Envelope
     cell: Cell
-    differences: Differences = field(default_factory=Differences)
-    redrawn: list[str] = field(default_factory=list)
+    variables: list[str] = field(default_factory=list)
+    others: list[str] = field(default_factory=list)
     unused: set[str] = field(default_factory=set)
+    overwritten: list[str] = field(default_factory=list)
     unstored: list[str] = field(default_factory=list)
-    is_repeated: bool = False
+    is_partial: bool = False
 
     @property
-    def has_failed(self) -> bool:
-        """Whether the job has neither succeeded nor may still succeed."""
-        return self.row["state"] in (State.FAILED, State.CANCELLED)
+    def differences(self) -> list[str]:
+        """All inputs that were found to differ."""
+        return list(dict.fromkeys([*self.variables, *self.others]))
 
     @property
-    def verdict(self) -> Literal["same", "unsure", "failed", "changed", "incomplete"]:
-        """Whether the job may be used: if "same", and with the user's agreement if "unsure"."""
-        if self.differences.changed:
-            return "changed"
-        if self.has_failed:
-            return "failed"
-        if self.unstored:
-            return "incomplete"
-        return "same" if self.has_same_inputs else "unsure"
+    def is_finished(self) -> bool:
+        """Whether the job is neither queued nor running."""
+        return self.row["state"] in TERMINAL
 
     @property
-    def has_same_inputs(self) -> bool:
-        """Whether its inputs are known to be the present ones, apart from unseeded random numbers."""
-        found = self.differences
-        return not (found.changed or found.unsure or found.unverified)
+    def is_usable(self) -> bool:
+        """Whether the job has its whole result, or may still get it."""
+        return self.row["state"] not in (State.FAILED, State.CANCELLED) and not self.is_partial
 
     @property
-    def seconds(self) -> float:
-        """How long the job has run. The last attempt of a cell that has resumed is only a part of that."""
-        seconds = run_time(self.row, time.time()) or 0.0
-        if self.row["fence"] > 1:
-            seconds += status_of(self.plane, self.row["id"]).earlier_seconds
-        return seconds
-
-    @property
-    def is_worth_asking(self) -> bool:
-        """Whether running the cell again would cost more than a question."""
-        return self.row["state"] not in TERMINAL or self.seconds >= WORTH_ASKING_SECONDS
+    def is_followed(self) -> bool:
+        """Whether a cell attaches to the job without a question."""
+        return not self.is_finished and not self.differences
 
 
-def find(
-    plane: Plane,
-    jobs_with_tag: Callable[[str], list[JobRow]],
-    key: CellKey,
-    cell: Cell,
-    jobs: KernelJobs,
-    namespace: dict[str, Any],
-    role: repeats.Role,
-) -> Earlier | None:
-    """Return the earlier job that matches a cell best, or None. Ties go to the most recent job."""
-    if not jobs.may_have_candidates(key):
-        return None
-    best = None
-    for row in jobs_with_tag(key.tag):
-        if not jobs.is_candidate(key, row) or has_lost_variables(row):
+def closest(plane: Plane, rows: Iterable[JobRow], cell: Cell, loaded: Loaded) -> Earlier | None:
+    """Return the job with the fewest differences from a cell, or None. Ties go to the first one."""
+    found: list[Earlier] = []
+    files = LocalFiles()
+    for row in rows:
+        earlier = None if has_lost_variables(row) else _compare_request(plane, row, cell, loaded)
+        # Reading a job's journal and its files is slow, and can only add differences.
+        if earlier is None or any(_distance(each) <= _distance(earlier) for each in found):
             continue
-        earlier = compare(plane, row, cell, jobs, namespace, role)
-        if earlier is None:
-            continue
-        if earlier.verdict == "same":
+        _compare_journal(earlier, cell, files)
+        if earlier.is_usable and not earlier.differences:
             return earlier
-        if best is None or _distance(earlier) < _distance(best):
-            best = earlier
-    return best
+        found.append(earlier)
+    return min(found, key=_distance, default=None)
 
 
-def compare(
-    plane: Plane,
-    row: JobRow,
-    cell: Cell,
-    jobs: KernelJobs,
-    namespace: dict[str, Any],
-    role: repeats.Role = "work",
-) -> Earlier | None:
-    """Compare a job with the current cell. Return None if ``%%lakeshore run`` did not start the job."""
+def _distance(earlier: Earlier) -> tuple[int, int, bool]:
+    return len(earlier.variables), len(earlier.others), not earlier.is_usable
+
+
+def _compare_request(plane: Plane, row: JobRow, cell: Cell, loaded: Loaded) -> Earlier | None:
+    """Compare what a job was sent with the cell. Return None if ``%%lakeshore run`` did not start the job."""
     envelope = stored_envelope(plane.envelope(row["id"]))
-    if envelope is None:  # it was pruned meanwhile
+    theirs = None if envelope is None else cell_of(envelope)  # the job may have been pruned meanwhile
+    if envelope is None or theirs is None:
         return None
-    theirs = cell_of(envelope)
-    if theirs is None:
-        return None
-    cell = comparable_with(theirs, cell, namespace)
-    earlier = Earlier(plane, row, envelope, theirs)
-    earlier.unused = unused_by(plane, row["id"], theirs)
-    loaded = jobs.inspected.get(row["id"], {})
-    outputs = functools.cache(lambda: outputs_of(plane, row["id"]))
-    earlier.redrawn = compare_variables(theirs, cell, loaded, earlier.unused, outputs, earlier.differences)
-    _compare_surroundings(earlier, cell)
-    if cell["identity"].get("uses_date") and row["state"] in TERMINAL:  # an unfinished job is of the present
-        earlier.differences.unverified.append("the date or time")
-    if not earlier.differences.changed:  # otherwise the job's journal and its files need not be read
-        _compare_journal(earlier, cell, jobs, role)
-    return earlier
+    unused = _unused_by(plane, row["id"], theirs)
+    variables = differing_variables(theirs, cell, loaded.get(row["id"], {}), unused)
+    others = list(_differing_settings(theirs, cell))
+    return Earlier(plane, row, envelope, theirs, variables, others, unused)
 
 
-def outputs_of(plane: Plane, id: str) -> set[str]:
-    """Return the files that a job has written, or is still writing."""
+def _unused_by(plane: Plane, id: str, cell: Cell) -> set[str]:
+    """Return the spare variables that a job has ended without looking up."""
+    if "lookups" not in cell or not cell["lookups"]["spare"]:
+        return set()
     stored = StoredFacts.of(plane, id, until_ending=True)
-    return {path for path, use in stored.uses.items() if use.kind in ("output", "changing")}
+    return set() if stored.ending is None else set(stored.ending.get("unused", ()))
 
 
-def _distance(earlier: Earlier) -> tuple[bool, bool, bool]:
-    return bool(earlier.differences.changed), earlier.has_failed, not earlier.has_same_inputs
+def differing_variables(
+    theirs: Cell, cell: Cell, loaded: Mapping[str, bytes | None], unused: set[str]
+) -> list[str]:
+    """Return `Earlier.variables`. `loaded` has the digests of those that came from the job's snapshot."""
+    old = theirs["identity"]["variables"]
+    new = cell["identity"]["variables"]
+    firm = {*theirs["firm"], *cell["firm"]}
+    if unused:  # so the job has ended, and has looked up its other spare variables
+        firm.update(theirs["lookups"]["spare"])
+    # The user has only looked at the job's progress, which is no reason to start it again.
+    inspected = {name for name, now in new.items() if loaded.get(name) == now["content"]}
+    # One that the cell does not need may be left over from an earlier run of the cell.
+    names = (old.keys() ^ new.keys()) & firm
+    names.update(name for name in old.keys() & new.keys() if not is_same(old[name], new[name]))
+    labels = [f"`{label_of(name)}`" for name in sorted(names - inspected - unused)]
+    if labels or inspected or _groups(theirs) != _groups(cell) or _share_alike(theirs, cell, unused):
+        return labels
+    return ["which variables share objects"]
 
 
-def _compare_surroundings(earlier: Earlier, cell: Cell) -> None:
-    old = earlier.cell["identity"]
+def is_same(was: VariableIdentity, now: VariableIdentity) -> bool:
+    """Return whether a variable has its content, or that of the same held groups, whether fetched or not."""
+    return was["content"] == now["content"] or ("held" in was and was["held"] == now.get("held"))
+
+
+def _groups(cell: Cell) -> set[str]:
+    return {record.name for record in records_from_stored(cell["records"]) if Kind.HELD.includes(record.name)}
+
+
+def _share_alike(theirs: Cell, cell: Cell, unused: set[str]) -> bool:
+    """Return whether the variables of two cells, which have equal contents, also share the same objects."""
+    if _shapes(theirs, unused) != _shapes(cell, unused):
+        return False
+    return not _differing(theirs["identity"].get("references", {}), cell["identity"].get("references", {}))
+
+
+def _shapes(cell: Cell, unused: set[str]) -> list[tuple[str, bytes]]:
+    firm = set(cell["firm"]) - unused
+    records = records_from_stored(cell["records"])
+    return [(record.name, record.shape) for record in records if record.slots and record.name in firm]
+
+
+def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
+    """Return the names that both sides have, with different values."""
+    return sorted(name for name in old.keys() & new.keys() if old[name] != new[name])
+
+
+def _differing_settings(theirs: Cell, cell: Cell) -> Iterator[str]:
+    """Yield the environment variables, modules, packages and library settings that differ."""
+    old = theirs["identity"]
     new = cell["identity"]
-    found = earlier.differences
-    # A setting that only one kernel has loaded is no change, but an environment variable is.
+    # A module or a setting that only one kernel has loaded is no change, but an environment variable is.
     on_one_side = old["environment"].keys() ^ new["environment"].keys()
-    on_one_side -= set(incidental()).difference(new["environment"])  # earlier releases stored these
-    environment = sorted(on_one_side.union(differing_names(old["environment"], new["environment"])))
-    found.changed += [f"${name}" for name in environment]
-    if replay_digest(earlier.cell) != replay_digest(cell):
-        found.changed.append("the statements that the jobs repeat")
-    compare_modules(earlier.cell, cell, found)
-    found.changed += [f"the version of {name}" for name in differing_names(old["versions"], new["versions"])]
+    for name in sorted(on_one_side.union(_differing(old["environment"], new["environment"]))):
+        yield f"${name}"
+    modules = _differing(old.get("used_modules", {}), new["used_modules"])
+    for name in modules + _differing(old.get("editable", {}), new["editable"]):
+        yield f"the module {name}"
+    for name in _differing(old.get("set_ups", {}), new["set_ups"]):
+        yield f"the set-up code of the module {name}"
+    for name in _differing(old["versions"], new["versions"]):
+        yield f"the version of {name}"
     if (process_settings.SET_UP in old["settings"]) != (process_settings.SET_UP in new["settings"]):
-        found.unsure.append(f"the {process_settings.SET_UP}")
-    for name in differing_names(old["settings"], new["settings"]):
-        _, setting = process_settings.find(name)
-        if setting.affects_results:
-            found.changed.append(f"the {name}")
-        else:
-            found.unsure.append(f"the {name}")
+        yield f"the {process_settings.SET_UP}"
+    settings = _differing(old["settings"], new["settings"])
+    for name in sorted(settings, key=lambda name: not process_settings.find(name)[1].affects_results):
+        yield f"the {name}"
 
 
-def _compare_journal(earlier: Earlier, cell: Cell, jobs: KernelJobs, role: repeats.Role) -> None:
-    """Compare the inputs for which it matters what the job has recorded: generators and files."""
+def _compare_journal(earlier: Earlier, cell: Cell, files: LocalFiles) -> None:
+    """Compare the inputs for which it matters what the job has recorded: modules, generators and files."""
     old = earlier.cell["identity"]
     new = cell["identity"]
-    found = earlier.differences
     # A host lists the written files after the ending.
     stored = StoredFacts.of(earlier.plane, earlier.row["id"], until_ending="shipment" not in old)
-    if earlier.row["state"] == State.SUCCEEDED and (stored.ending is None or stored.ending.get("is_partial")):
-        found.changed.append("the job's stored data")
-    if stored.ending is not None and not stored.ending.get("is_observed"):
-        found.unverified.append("files that an earlier release of lakeshore did not record")
-    if earlier.envelope.cfg.get("process") != jobs.process and earlier.row["state"] == State.SUCCEEDED:
-        has_imports = role == "set-up" and cell["own_imports"]
-        longest = repeats.LONGEST_SECONDS if has_imports else WORTH_ASKING_SECONDS
-        if earlier.seconds < longest:
-            earlier.is_repeated = repeats.should_repeat(stored, earlier.row["queue"], role)
-        if stored.ending is not None and not earlier.is_worth_asking:
-            earlier.unstored = repeats.unstored_by(stored.ending)
-    is_of_old_worker = stored.ending is not None and not stored.ending.get("has_editable_versions")
-    if "editable" not in old or (is_of_old_worker and not earlier.has_failed):
-        packages = sorted({name.partition(".")[0] for name in new.get("editable", ())})
-        found.changed += [
-            f"the editable package {name} (that job may have run older code)" for name in packages
-        ]
+    if earlier.row["state"] == State.SUCCEEDED:
+        earlier.is_partial = stored.ending is None or stored.ending.get("is_partial", False)
+        earlier.unstored = [] if stored.ending is None else _unstored_by(stored.ending)
     for name in sorted(stored.modules):
-        if old.get("other_modules", {}).get(name) != new.get("other_modules", {}).get(name):
-            found.changed.append(f"the module {name}")
-    if "replay" not in cell:  # otherwise that sets the generators
-        found.unsure += _differing_generators(earlier.cell, cell, stored)
-    files = Files()
+        if old.get("other_modules", {}).get(name) != new["other_modules"].get(name):
+            earlier.others.append(f"the module {name}")
+    earlier.others += _differing_generators(earlier.cell, cell, stored)
     ran_in_place = "standby" in earlier.envelope.cfg and stored.hardware is not None and stored.folder is None
     if "shipment" in old and "shipment" in new and not ran_in_place:
-        files = HostFiles(old["shipment"], new["shipment"], earlier.row, stored)
-        found.add(files.sent_differences())
+        earlier.others += _differing_sent(old["shipment"], new["shipment"], stored)
     elif stored.machine is None or has_files_of(stored.machine):
-        files = LocalFiles()
-    found.add(stale_files(stored.uses, files, is_finished=stored.ending is not None))
-    for path, use in stored.uses.items():
-        # A file that a running job is writing has no stamp, but a cell above may have emptied it.
-        if use.kind == "changing" and jobs.replaced.get(path, 0.0) > earlier.row["submitted_at"]:
-            found.unsure.append(f"{files.name_of(path)} (overwritten while that job was writing it)")
-        elif use.kind == "changing" and jobs.unobserved_until > earlier.row["submitted_at"]:
-            found.unsure.append(f"{files.name_of(path)} (which an earlier cell may have overwritten)")
+        is_finished = stored.ending is not None
+        outputs = {path: use for path, use in stored.uses.items() if use.kind == "output" and lexists(path)}
+        rest = {path: use for path, use in stored.uses.items() if path not in outputs}
+        earlier.others += stale_files(rest, files, is_finished=is_finished)
+        earlier.overwritten = stale_files(outputs, files, is_finished=is_finished)
+
+
+def _differing_sent(old: SentFiles, new: SentFiles, stored: StoredFacts) -> Iterator[str]:
+    """Yield the local files that differ from those which a job was sent. The host's own are not compared."""
+    used = {
+        name: was for name, was in old.get("unnamed", {}).items() if f"{stored.folder}/{name}" in stored.uses
+    }
+    now = new.get("unnamed", {}) | new["files"]
+    own = {*stored.removed, *(each.name for each in stored.written)}
+    for name, was in sorted((used | old["files"]).items()):
+        if was and name not in own and was != (now.get(name) or local_content(name)):
+            yield name
+
+
+def _unstored_by(ending: Ending) -> list[str]:
+    names = []
+    for group in groups_of(ending):
+        for name, variable in group["variables"].items():
+            if variable["why_not_stored"] not in (None, PROGRESS_BAR) and not name.startswith("_"):
+                names.append(name)
+    return names
 
 
 def _differing_generators(theirs: Cell, ours: Cell, stored: StoredFacts) -> Iterator[str]:

@@ -26,11 +26,6 @@ class CellKey(NamedTuple):
 class KernelJobs:
     """The finished and the detached jobs of one kernel.
 
-    Parameters
-    ----------
-    replaced : mapping
-        When plain cells have overwritten or removed files, which a running job may have been writing.
-
     Attributes
     ----------
     process : str
@@ -39,19 +34,18 @@ class KernelJobs:
         For each job that the user has loaded without running its cell, the digest of each loaded variable.
     origins : dict
         The cells of the unfinished jobs that this kernel has examined, by job id.
-    has_restored : bool
-        Whether the notebook has got the unseeded random values of an earlier kernel.
-    unobserved_until : float
-        Until when plain cells may have overwritten files that `replaced` lacks.
+    started : set of CellKey
+        The cells that have submitted a job, or attached to one.
+    agreed_at : float
+        When the user last answered "yes to all".
     """
 
-    def __init__(self, replaced: Mapping[str, float]) -> None:
-        self.replaced = replaced
+    def __init__(self) -> None:
         self.process = os.urandom(8).hex()
         self.inspected: dict[str, dict[str, bytes | None]] = {}
         self.origins: dict[str, Origin] = {}
-        self.has_restored = False
-        self.unobserved_until = 0.0
+        self.started: set[CellKey] = set()
+        self.agreed_at = 0.0
         self._finished_cells: dict[CellKey, str] = {}  # the last job of each, oldest first
         self._pages: dict[str, str | None] = {}
         self._finished: set[str] = set()
@@ -111,6 +105,10 @@ class KernelJobs:
             of_code = (id for cell, id in reversed(self._finished_cells.items()) if cell.tag == key.tag)
             id = next(of_code, None)
         return id if id is not None and self._pages.get(id) not in (None, page) else None
+
+    def last_job_of(self, key: CellKey) -> str | None:
+        """Return the last job whose result a cell has got in this kernel."""
+        return self._finished_cells.get(key)
 
     def may_have_candidates(self, key: CellKey) -> bool:
         """Return whether `is_candidate` may accept any job, so that listing the jobs is worthwhile."""

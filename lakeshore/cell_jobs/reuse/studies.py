@@ -9,13 +9,10 @@ from typing import Any, Final, NamedTuple, TypedDict
 
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.registry import package_of
-from lakeshore.cell_jobs.reuse.earlier_studies import EarlierStudy
-from lakeshore.cell_jobs.reuse.stale_files import Differences, LocalFiles, stale_files
+from lakeshore.cell_jobs.reuse.stale_files import LocalFiles, stale_files
 from lakeshore.cell_jobs.reuse.study_identity import TaskIdentity
 from lakeshore.cells.settings import environment
-from lakeshore.planes.contract import JobRow
 from lakeshore.planes.place import machine_id, working_folder
-from lakeshore.queues.sync import SyncQueue
 from lakeshore.tracking.stamps import FileUse
 
 Task = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
@@ -73,11 +70,10 @@ class TaskRecord(TypedDict):
 
 
 class Keyed(NamedTuple):
-    """The key of a task's job, its instructions, and the job that an earlier release submitted for it."""
+    """The key of a task's job, and its instructions."""
 
     key: str
     instructions: Instructions
-    earlier: JobRow | None
 
 
 def this_process() -> list[Any]:
@@ -86,23 +82,16 @@ def this_process() -> list[Any]:
 
 
 class StudyCall:
-    """The decisions of a study during one call of `Parallel`, which reads each file and package only once.
+    """The decisions of a study during one call of `Parallel`, which reads each file and package only once."""
 
-    Parameters
-    ----------
-    large_bytes : int or None
-        joblib's ``max_nbytes``.
-    """
-
-    def __init__(self, queue: SyncQueue, study: str, large_bytes: int | None) -> None:
+    def __init__(self, study: str) -> None:
         self._study = study
-        self._earlier = EarlierStudy(queue, study, large_bytes)
         self._equal: Counter[str] = Counter()  # the number of tasks per digest
         self._packages: dict[str, object] = {}
         self._files = LocalFiles()
 
-    def key_of(self, name: str, tasks: list[Task], initializer: object) -> Keyed:
-        """Identify the tasks of one job, which is called `name`.
+    def key_of(self, tasks: list[Task], initializer: object) -> Keyed:
+        """Identify the tasks of one job.
 
         Raises
         ------
@@ -120,10 +109,7 @@ class StudyCall:
             process=this_process(),
             folder=working_folder(),
         )
-        earlier = None
-        if not identity.files and initializer is None:  # the earlier hash covered neither
-            earlier = self._earlier.find(name, [_as_hashed_earlier(*each) for each in parts])
-        return Keyed(key, instructions, earlier)
+        return Keyed(key, instructions)
 
     def is_current(self, record: TaskRecord | None) -> bool:
         """Return whether the result that was stored with this record, or without one, may be used."""
@@ -132,8 +118,7 @@ class StudyCall:
         if record["read"] and record["folder"] != working_folder():  # a relative path may mean another file
             return False
         uses = {os.fsdecode(path): FileUse.from_stored(use) for path, use in record["read"]}
-        differences = stale_files(uses, self._files, is_finished=True)
-        return differences == Differences()
+        return not stale_files(uses, self._files, is_finished=True)
 
 
 def function_of(fn: Any) -> Any:
@@ -153,9 +138,3 @@ def _identifying(task: Task) -> tuple[Any, ...]:
     for library in TASKS.declared([package_of(getattr(fn, "__module__", ""))]):
         kwargs = {name: value for name, value in kwargs.items() if name not in library.ignored}
     return fn, settings, args, kwargs
-
-
-def _as_hashed_earlier(fn: Any, settings: Any, args: Any, kwargs: Any) -> tuple[Any, ...]:
-    """Return the parts of a task by which an earlier release identified it."""
-    config = None if settings is None else settings[0]
-    return fn, config, args, kwargs

@@ -15,12 +15,11 @@ from IPython.core.error import UsageError
 
 from lakeshore import wire
 from lakeshore.analysis.top_values import name_of
-from lakeshore.cell_jobs.client import background, moved_notes
+from lakeshore.cell_jobs.client import background
 from lakeshore.cell_jobs.client.apply_result import held_variables_of
 from lakeshore.cell_jobs.client.inputs import Inputs
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.client.submission import Prepared, Submitter
-from lakeshore.cell_jobs.reuse import moved_cells
 from lakeshore.cell_jobs.reuse.cell_identity import point_tag
 from lakeshore.cell_jobs.sweeps.axes import JOB_LIMIT, MOST_JOBS, Grid, Point
 from lakeshore.cell_jobs.sweeps.earlier import Reuse
@@ -57,10 +56,10 @@ class GridRun:
     def __init__(
         self, shell: Any, run: Steps, cell: Prepared, options: argparse.Namespace, plane: Plane, queue: str
     ) -> None:
-        if options.attach is not None:
+        if isinstance(options.attach, str):
             raise UsageError(
-                "--attach reuses one job, and --grid starts several. Leave out --attach: a sweep reuses the "
-                "jobs of its combinations by itself."
+                "--attach JOB reuses one job, and --grid starts several. To reuse the earlier job of each "
+                "combination, write --attach without a job, after the queue's name."
             )
         if "=" in queue:
             raise UsageError(f"each variable needs its own option. Write --grid {queue}")
@@ -84,11 +83,13 @@ class GridRun:
         with held_variables_of(self._shell).revealed():
             if not self._options.fresh:
                 self._find_earlier(points)
-            if self._reuse.has_restored:  # the first points were compared with other inputs
+            source = self._reuse.ask(self._cell.key, attaches=bool(self._options.attach))
+            if source is not None:  # so that the new jobs start from the same model as the earlier ones
+                with self._inputs_at(points[source]) as (_, inputs):
+                    self._reuse.restore(source, inputs)
                 self._find_earlier(points)
             reused = self._reuse.chosen()
             new = {number: point for number, point in enumerate(points) if number not in reused}
-            self._name_moved(new.values())
             name = self._options.name or self._default_name(reused.values())
             ids = reused | self._submit(new, reused, name)
         ordered = [ids[number] for number in range(len(points))]
@@ -96,8 +97,7 @@ class GridRun:
         self._run.notes += self._grid.notes(self._read)
         self._run.notes += [*dict.fromkeys(self._notes), *self._unloaded_notes(ordered)]
         self._run.notes += self._reuse.notes(len(points))
-        if new:
-            self._run.notes += session_of(self._shell).late_start_notes(self._read)
+        session_of(self._shell).jobs.started.add(self._cell.key)
         if len(ordered) > 1:
             # Only a new job records which jobs the name stands for.
             ref = shlex.quote(name) if new else "_lakeshore"
@@ -126,23 +126,13 @@ class GridRun:
                 with self._inputs_at(point) as (cell, inputs):
                     self._reuse.consider(number, rows, cell, inputs)
 
-    def _name_moved(self, points: Iterable[Point]) -> None:
-        """Add a note if these points had jobs before the project was moved."""
-        jobs = []
-        for point in points:
-            former = {folder: self._tag_of(point, tag) for folder, tag in self._cell.former_tags.items()}
-            if moved := moved_cells.find(self._plane, self._queue, self._tag_of(point), former):
-                jobs.append(moved)
-        if jobs:
-            self._notes.append(moved_notes.sweep_note(jobs))
-
-    def _tag_of(self, point: Point, of_cell: str | None = None) -> str:
+    def _tag_of(self, point: Point) -> str:
         digests = {
             name_of(axis.path): value.digest for axis, value in zip(self._grid.axes, point, strict=True)
         }
         if self._options.share_files:  # a job with its own files may have another result
             digests["--share-files"] = b""
-        return point_tag(of_cell or self._cell.key.tag, digests)
+        return point_tag(self._cell.key.tag, digests)
 
     @contextlib.contextmanager
     def _inputs_at(self, point: Point) -> Iterator[tuple[Prepared, Inputs]]:

@@ -30,7 +30,7 @@ def seeded_states() -> dict[str, Any]:
 def _is_seeded(name: str, state: Any) -> bool:
     shell = _notebook_shell()
     session = getattr(shell, "_lakeshore_session", None)
-    if session is not None and session.lineage.was_ever_seeded(name):
+    if session is not None and session.light.is_seeded(name):
         return True
     # A durable kernel without the extension has only the text of the cells before its recovery.
     if shell is not None and any(_seeds(function, name) for function in _seeding_calls(shell.user_ns)):

@@ -52,13 +52,13 @@ class _Notebook:
         self._pickles: dict[str, tuple[bytes, bytes]] = {}
 
     @property
-    def _lineage(self) -> Any:
+    def _record(self) -> Any:
         """What the extension has recorded, or None if it is not loaded."""
         session = vars(self._shell).get("_lakeshore_session")
-        return None if session is None else session.lineage
+        return None if session is None else session.light
 
     def environment(self) -> _Environment:
-        ignored = {*of_notebook.SET_BY_THE_KERNEL, *getattr(self._lineage, "set_by_imports", ())}
+        ignored = {*of_notebook.SET_BY_THE_KERNEL, *getattr(self._record, "set_by_imports", ())}
         key = ignored, dict(getattr(os.environ, "_data", os.environ))  # decoding them all is slow
         known = self._environment
         if known is None or known[0] != key:
@@ -86,7 +86,7 @@ class _Notebook:
         return known[1]
 
     def _imported(self) -> tuple[str, ...]:
-        recorded = list(getattr(self._lineage, "imports", ()))
+        recorded = list(getattr(self._record, "imports", ()))
         key = self._shell.execution_count, len(sys.modules), recorded
         if self._imports[0] != key:
             self._imports = key, tuple(of_notebook.imports(recorded, list(self._shell.user_ns.values())))

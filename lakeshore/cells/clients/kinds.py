@@ -32,8 +32,6 @@ class Client(NamedTuple):
         Opens its database again, because the file has been replaced.
     refresh : callable
         Drops what it has cached of its database, because the file may have been overwritten.
-    is_connected : callable
-        Returns whether it may reach a server without any event that shows this.
     has_database_server : callable
         Returns whether it may commit changes on a server, which a resumed cell would repeat.
     has_own_pickle : bool
@@ -47,7 +45,6 @@ class Client(NamedTuple):
     settle: Callable[[Any], object] = lambda _: None
     reopen: Callable[[Any], object] = lambda _: None
     refresh: Callable[[Any], object] = lambda _: None
-    is_connected: Callable[[Any], bool] = lambda _: False
     has_database_server: Callable[[Any], bool] = lambda _: False
     has_own_pickle: bool = False
     check_whole: Callable[[Any], object] = lambda _: None

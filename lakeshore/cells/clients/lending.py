@@ -9,8 +9,6 @@ from pathlib import Path
 
 from lakeshore.base.patching import tolerating
 from lakeshore.cells.clients import credentials, kinds, places
-from lakeshore.tracking import network
-from lakeshore.tracking.reads import Reads
 
 
 def lend(ids: Container[int]) -> None:
@@ -48,11 +46,9 @@ def in_job(code: list[str]) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def borrowing(ids: Container[int], reads: Reads) -> Iterator[None]:
+def borrowing(ids: Container[int]) -> Iterator[None]:
     """Let the cell in the block use the clients with these `ids`, which may be those of an earlier job."""
     for client, kind in kinds.with_kinds():
-        if id(client) in ids and kind.is_connected(client):
-            reads.note_unverified(network.phrase_for("a client's connection"))
         place = kind.database(client)
         if place is not None and id(client) in ids:
             sys.audit("sqlite3.connect", place.path)  # it was opened before the job's files were observed

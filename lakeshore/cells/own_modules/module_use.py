@@ -109,8 +109,6 @@ class ModuleUse:
 
     def to_return(self) -> list[ModuleType]:
         """Return the modules that were not among the job's inputs, but whose state the notebook needs."""
-        if not self._table.has_module_places:
-            return []
         modules = []
         for name in loaded_own_modules():
             module = sys.modules[name]

@@ -47,7 +47,6 @@ from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.clients.standard import leaving_clients, reduce_client
 from lakeshore.cells.module_state import imported_function, reduce_module
 from lakeshore.cells.opened import reducers as opened
-from lakeshore.cells.own_modules.module_globals import reduce_with_globals
 from lakeshore.cells.pickling import passes, stack
 from lakeshore.cells.pickling.deferred import size_of_part
 from lakeshore.cells.pickling.object_views import reduce_object_view
@@ -325,7 +324,7 @@ class VariablePickler(Pickler):
         ):
             return NotImplemented
         self._is_local(function)
-        if self.table.has_module_places and is_as_imported(function):
+        if not self.table.is_for_call and is_as_imported(function):
             return imported_function, (function.__module__, function.__qualname__)
         if not is_notebooks and reference_of(function) is not None and not is_replacement(function):
             if not running.is_named_copy(function.__module__):
@@ -395,9 +394,6 @@ class VariablePickler(Pickler):
             self.by_value.add(id(module))
             self.modules.add(module.__name__)
             self._add_pending(module.__name__)
-            if not self.table.has_module_places:
-                with leaving_clients():
-                    return reduce_with_globals(module, self.can_send)
         reduce = functools.partial(reduce_module, is_near=self.table.shares_files)
         if is_own(module) and module.__name__ in self.table.guessed_modules:
             reduce = functools.partial(reduce, is_guess=True)
@@ -442,7 +438,7 @@ class VariablePickler(Pickler):
             if "<locals>" in kind.__qualname__ and not self.table.name_in(home, obj):  # as for `sympy.test`
                 home = sys.modules.get(kind.__module__.partition(".")[0], home)
             name = self.table.name_in(home, obj)
-            if name and not (self.table.has_module_places and is_own(home)):
+            if name and (self.table.is_for_call or not is_own(home)):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
             if name and (reduced := self._reduce_editable_global(obj, home, name)) is not None:
                 return reduced
@@ -800,7 +796,7 @@ def call_digest(part: object, namespace: dict[str, Any]) -> bytes | None:
         plain.dump(part)
         return blake3(file.getvalue()).digest()[:16]
     table = Table(namespace)
-    table.has_module_places = False
+    table.is_for_call = True
     reader = Probe(table, arrays.Anchors(), math.inf)
     reader.evaluates_annotations = True
     return reader.digest if reader.try_dump(part) else None

@@ -68,8 +68,9 @@ class Table:
         The numbers of each bulk: that of the container, and then those of its parts.
     summaries : dict
         The `Bulk.summary` of each bulk without parts at the time that it was packed, by number.
-    has_module_places : bool
-        Whether the user's modules are pickled with their whole state, which earlier releases cannot load.
+    is_for_call : bool
+        Whether the digest identifies a call. Schedules store such digests, so the functions and instances
+        of the user's modules count by their names.
     guessed_modules : set of str
         Those that a cell gets only on a guess, and therefore without the places that may be credentials.
     is_for_old_kernel : bool
@@ -105,7 +106,7 @@ class Table:
         self.numbers: dict[int, int] = {}
         self.bulks: list[range] = []
         self.summaries: dict[int, tuple[Any, ...]] = {}
-        self.has_module_places = True
+        self.is_for_call = False
         self.guessed_modules: set[str] = set()
         self.is_for_old_kernel = False
         self.is_for_one_pass = False

@@ -119,7 +119,6 @@ def _read_single(index: _Index, open_content: Opener) -> Parcel:
 def table_of(base: list[Any], like: Table) -> Table:
     """Return the table to which a group's parcel refers."""
     table = Table(like.namespace, shares_files=like.shares_files)
-    table.has_module_places = like.has_module_places
     table.guessed_modules = like.guessed_modules
     for obj in base:
         table.add(obj)

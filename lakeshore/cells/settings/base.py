@@ -21,10 +21,10 @@ class Setting(NamedTuple):
     put : callable
         Takes the module and such a value, and applies the value.
     is_input : bool
-        Whether a different value prevents reusing a job. False for state that changes whenever the library
-        is used.
+        Whether a different value is a difference from an earlier job. False for state that changes whenever
+        the library is used.
     affects_results : bool
-        Whether a different value starts a new job. Otherwise it is ambiguous, as a display setting is.
+        Whether it certainly affects results, unlike a display setting. Such differences are named first.
     is_early : bool
         Whether loading a variable may depend on it, so that it is also applied before that.
     is_sent : bool

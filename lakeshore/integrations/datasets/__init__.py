@@ -1,5 +1,5 @@
 """A resumed cell must not lose its progress in a loop, `map` or `filter` over a Hugging Face dataset."""
 
-from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration
+from lakeshore.base.integrations.facts import Integration
 
-INTEGRATION = Integration(resumable_calls=r".*", read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS})
+INTEGRATION = Integration(resumable_calls=r".*")

@@ -31,7 +31,7 @@ def _reduce_login(auth: Any, _: object) -> Reduction | None:
     return (type(auth), login) if login and type(auth).__name__ == "BasicAuth" else None
 
 
-_POOL: Final = Client(_reduce_pool, is_connected=lambda pool: bool(pool.connections))
+_POOL: Final = Client(_reduce_pool)
 for _client, _core in (("httpx", "httpcore"), ("httpx2", "httpcore2")):
     CLIENTS.add(f"{_client}:BaseClient", Client(reduce_client))
     CLIENTS.add(f"{_core}:ConnectionPool", _POOL)

@@ -1,6 +1,6 @@
 """The tables of pandas must travel exactly and without needless copies, along with its options."""
 
-from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration, Role, Trait
+from lakeshore.base.integrations.facts import Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS, Trait.INDEXES_CHEAPLY},
@@ -8,5 +8,4 @@ INTEGRATION = Integration(
     untracked=r"pandas\.options",
     carried_calls=r".*set_option",
     resumable_calls=r".*",
-    read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS},
 )

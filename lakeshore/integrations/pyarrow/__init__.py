@@ -1,9 +1,8 @@
 """PyArrow's arrays share buffers and its readers hold files, neither of which a plain pickle preserves."""
 
-from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration, Trait
+from lakeshore.base.integrations.facts import Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.ALWAYS_LOADS},
     resumable_calls=r".*",
-    read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS},
 )

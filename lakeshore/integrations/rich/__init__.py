@@ -1,5 +1,5 @@
 """Rich shows no progress without a terminal, and its bars must continue in a resumed cell."""
 
-from lakeshore.base.integrations.facts import FUNCTIONS_ONLY, Integration
+from lakeshore.base.integrations.facts import Integration
 
-INTEGRATION = Integration(resumable_calls=r".*", read_only={FUNCTIONS_ONLY: {"print", "pprint"}})
+INTEGRATION = Integration(resumable_calls=r".*")

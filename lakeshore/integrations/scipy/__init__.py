@@ -1,8 +1,7 @@
 """SciPy's objects are safe to inspect and to pickle, so they need none of the usual precautions."""
 
-from lakeshore.base.integrations.facts import FUNCTIONS_AND_METHODS, TABLE_CALLS, Integration, Trait
+from lakeshore.base.integrations.facts import Integration, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS},
-    read_only={FUNCTIONS_AND_METHODS: TABLE_CALLS},
 )

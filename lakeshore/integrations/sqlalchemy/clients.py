@@ -7,6 +7,8 @@ import importlib
 import io
 from typing import Any
 
+from lakeshore.base.integrations.facts import Trait
+from lakeshore.base.integrations.registry import has_trait
 from lakeshore.cells.clients import calls, received, sqlite
 from lakeshore.cells.clients.calls import Recorded
 from lakeshore.cells.clients.kinds import CLIENTS, Client, remember_loaded
@@ -14,7 +16,6 @@ from lakeshore.cells.clients.places import Place, SentPath
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.integrations.sqlalchemy.settings import PLACE
-from lakeshore.tracking.network import is_remote
 
 
 def _place_of(engine: Any) -> Place | None:
@@ -32,7 +33,7 @@ def _reduce_engine(engine: Any, pickler: Any) -> Reduction:
     place = _place_of(engine)
     if not made or made[0].name != "create_engine":
         raise calls.unrecorded("engine")
-    if place is None and not is_remote(engine.name):
+    if place is None and (engine.name == "sqlite" or has_trait(engine.name, Trait.IS_FILE_DATABASE)):
         raise Obstacle("its database is in memory, or is not named by a plain path")
     for db in _idle_connections(engine):
         sqlite.check(db, pickler)
@@ -127,9 +128,7 @@ def _is_remote(engine: Any) -> bool:
 
 CLIENTS.add(
     "sqlalchemy:Engine",
-    Client(
-        _reduce_engine, _place_of, _settle, lambda engine: engine.dispose(), _refresh, _is_remote, _is_remote
-    ),
+    Client(_reduce_engine, _place_of, _settle, lambda engine: engine.dispose(), _refresh, _is_remote),
 )
 CLIENTS.add("sqlalchemy.engine:Connection", Client(_reduce_connection))
 received.DRIVERS.add("sqlalchemy.engine:Connection", _driver_of)

@@ -1,13 +1,6 @@
 """PyTorch ties tensors, models and loaders to a process and its devices, but jobs and saves need copies."""
 
-from lakeshore.base.integrations.facts import (
-    ARRAY_CALLS,
-    FUNCTIONS_AND_METHODS,
-    FUNCTIONS_ONLY,
-    Integration,
-    Role,
-    Trait,
-)
+from lakeshore.base.integrations.facts import Integration, Role, Trait
 
 INTEGRATION = Integration(
     traits={Trait.HAS_SHAPES, Trait.PICKLES_CHEAPLY, Trait.ALWAYS_LOADS},
@@ -25,14 +18,6 @@ INTEGRATION = Integration(
         r"|torch\.(cuda|mps|accelerator|compiler|_dynamo|testing|onnx|nn|backends)\."
     ),
     unrepeatable_calls=r"torch\.distributed",
-    read_only={
-        # Modules are left out, because their `float` and `cpu` convert them.
-        rf"{FUNCTIONS_ONLY}|torch:(Tensor|Size)|torch\._C\b.*": (
-            ARRAY_CALLS | {"dim", "numel", "cpu", "detach", "permute", "scatter"}
-        ),
-        FUNCTIONS_AND_METHODS: {"parameters", "named_parameters", "numpy"},
-    },
-    tensor_getters=("parameters", "named_parameters", "detach"),
     attribute_tables=("_parameters", "_buffers", "_modules"),
     helper_programs=r"_inductor/compile_worker|torch_shm_manager",
     default_paths={  # see ``torch/_inductor/runtime/cache_dir_utils.py``

@@ -33,11 +33,5 @@ def _address(tensor: Any) -> int:
     return int(tensor.untyped_storage().data_ptr()) if _is_plain(tensor) else 0
 
 
-def _has_graph(tensor: Any) -> bool:
-    return _is_plain(tensor) and not tensor.is_leaf
-
-
-CONTENTS.add(
-    "torch:Tensor", Contents(_size_bytes, sample=_sample, address=_address, has_hidden_parts=_has_graph)
-)
+CONTENTS.add("torch:Tensor", Contents(_size_bytes, sample=_sample, address=_address))
 CONTENTS.add("torch:Generator", Contents(sample=lambda generator: bytes(generator.get_state().tolist())))

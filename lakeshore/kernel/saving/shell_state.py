@@ -52,7 +52,8 @@ class _Facts(NamedTuple):
     autoreload: _Autoreload | None
     visited_folders: list[Any]
     pushed_folders: list[str]
-    statements: list[dict[str, Any]] | None = None
+    statements: object = None  # unused, but stored saves have their fields by position
+    seeded: tuple[str, ...] = ()
 
 
 class _Hooks(NamedTuple):
@@ -168,7 +169,7 @@ class ShellState(Aspect):
             autoreload=self._read_autoreload(),
             visited_folders=list(history.dir_hist),
             pushed_folders=list(shell.dir_stack),
-            statements=None if session is None else session.saved_statements(redacted),
+            seeded=() if session is None else tuple(sorted(session.light.seeded)),
         )
 
     def _reloader(self) -> Any:
@@ -191,8 +192,7 @@ class ShellState(Aspect):
 
     def prepare(self, facts: _Facts) -> None:
         """Restore the history and the extensions."""
-        from lakeshore.cell_jobs.client.session import session_of  # these would delay a new kernel's start
-        from lakeshore.cell_jobs.reuse.history import saved
+        from lakeshore.cell_jobs.client.session import session_of  # it would delay a new kernel's start
 
         shell = self._shell
         # ``In[n]`` must stay the text of cell n, although the last cells may be lost or may run again.
@@ -202,7 +202,7 @@ class ShellState(Aspect):
         history.input_hist_raw[:] = [raw for _, raw in inputs]
         history._iii, history._ii, history._i, history._i00 = ["", "", "", *history.input_hist_raw][-4:]
         shell.push({f"_i{count}": raw for count, (_, raw) in enumerate(inputs) if raw}, interactive=False)
-        saved.restore(session_of(shell).lineage.history, facts.statements or [])
+        session_of(shell).light.seeded.update(facts.seeded)
         self.sources |= facts.sources
         register_sources(shell, facts.sources)
         shell.compile.flags |= facts.flags

@@ -1,4 +1,4 @@
-"""Report the files and connections of a Python process that a cell has started.
+"""Report the files of a Python process that a cell has started.
 
 A job puts this directory on the PYTHONPATH of its programs, so Python imports this module when it starts:
 https://docs.python.org/3/library/site.html#module-sitecustomize. The interpreter may be that of another
@@ -24,8 +24,7 @@ SCRIPT = "LAKESHORE_CHILD_SCRIPT"
 """The environment variable with a further file to run, by which a kernel on a host sends files."""
 _LISTINGS = ("os.listdir", "os.scandir")
 _FLAGS = {"sqlite3.connect": "database", "os.mkdir": "mkdir", "os.remove": "remove", "os.rmdir": "remove"}
-_EVENTS = frozenset({"open", "os.rename", "socket.connect", "socket.getaddrinfo", *_LISTINGS, *_FLAGS})
-_INTERNET = ("AF_INET", "AF_INET6")
+_EVENTS = frozenset({"open", "os.rename", *_LISTINGS, *_FLAGS})
 
 
 class Reporter:
@@ -37,7 +36,6 @@ class Reporter:
         self._file = -1
         self._inode = -1
         self._reported: set[tuple[str, str]] = set()
-        self._host = ""
         self._is_opening = False
 
     def install(self) -> None:
@@ -62,11 +60,6 @@ class Reporter:
         elif event in _LISTINGS:
             if "importlib" not in caller and not caller.startswith(("pkgutil", "pkg_resources")):
                 self.report_path(str(os.O_RDONLY), arguments[0] or ".")
-        elif event == "socket.getaddrinfo":
-            self._host = str(arguments[0])
-        elif event == "socket.connect":
-            if arguments[0].family.name in _INTERNET and arguments[0].type.name == "SOCK_STREAM":
-                self.report("network", self._host or arguments[1][0])
         elif event == "sqlite3.connect":
             self.report_path("database", arguments[0])
         elif arguments[-1] in (-1, None):  # otherwise the path is relative to a descriptor
@@ -125,12 +118,7 @@ def _start() -> None:
     sys.path[:] = [entry for entry in sys.path if entry != own]
     sys.path_importer_cache.pop(own, None)
     if VARIABLE in os.environ and hasattr(sys, "addaudithook"):
-        reporter = Reporter(os.environ[VARIABLE])
-        reporter.install()
-        try:  # noqa: SIM105 - as above
-            reporter.report("python", "")
-        except OSError:  # the cell has ended
-            pass
+        Reporter(os.environ[VARIABLE]).install()
     if SCRIPT in os.environ and hasattr(sys, "addaudithook"):
         from importlib.machinery import SourceFileLoader
 

@@ -23,6 +23,7 @@ class ConnectedFolder:
         self.folder = folder
         folder.mkdir()
         self.kernel = Kernel(folder, home, timeout=SECONDS)
+        self.kernel.reuses = True
 
     def connect(self, flags=""):
         self.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON} {flags}")
@@ -39,14 +40,14 @@ class ConnectedFolder:
 
     def run(self, code):
         """Run a cell on the host, and return its output with all versions of its status line."""
-        seen = self.kernel.run(f"%%lakeshore run gpu\n{code}", allow_stdin=True)
+        seen = self.kernel.run(f"%%lakeshore run gpu\n{code}")
         output = str([each["content"] for each in seen.messages if each["msg_type"] != "execute_input"])
         assert seen.status == "ok", output
         return output.replace("\\'", "'")
 
     def forget(self):
         """Forget which cells have run, as a restart does."""
-        self.ok("s = get_ipython()._lakeshore_session; s.jobs = type(s.jobs)(s.lineage.replaced)")
+        self.ok("s = get_ipython()._lakeshore_session; s.jobs = type(s.jobs)()")
 
     def value(self, expression):
         return self.kernel.value(expression)

@@ -1,7 +1,6 @@
-"""What a job does to files on the host is what plain cells see, and is verified before the job is reused."""
+"""What a job does to files on the host is what plain cells see."""
 
 import contextlib
-import os
 
 import pytest
 
@@ -86,67 +85,3 @@ def test_a_large_file_is_downloaded_when_a_cell_needs_it(notebook, home):
         restarted.ok("open('../project/d.bin', 'w').write('mine')")
     assert "--force" in notebook.ok("%lakeshore fetch _lakeshore")
     assert (pending(), (notebook.folder / "d.bin").read_text()) == ("", "mine")
-
-
-@pytest.mark.long
-def test_a_job_is_only_reused_if_its_files_are_verified_on_both_sides(notebook, lab):
-    def is_reused(rate=1):
-        notebook.forget()
-        notebook.ok(f"rate = {rate}")
-        cell = "import os\nnames = sorted(os.listdir('data'))\n"
-        cell += "open('model.pt', 'w').write(open(os.path.expanduser('~/set.txt')).read() * rate)"
-        return "attached to job" in notebook.run(cell)
-
-    lab.run("printf a >set.txt")
-    notebook.write({"data/x.csv": "x"})
-    model = notebook.folder / "model.pt"
-    assert [is_reused(), is_reused(), is_reused(5), is_reused(1)] == [False, True, False, False]
-    assert model.read_text() == "a"
-    on_host = f"$(find .lakeshore -path '*/notebooks{model}')"
-    for change in (
-        lambda: lab.run("printf b >set.txt"),
-        lambda: lab.run(f"rm {on_host}"),
-        lambda: lab.run(f"printf c >{on_host}"),
-        lambda: notebook.write({"data/y.csv": "y"}),
-        lambda: model.write_text("edited"),
-        model.unlink,
-    ):
-        change()
-        assert not is_reused()
-        assert model.read_text() == "b"
-    assert is_reused()
-
-
-TRAINING = """\
-import sqlite3
-sqlite3.connect("runs.db").execute("create table if not exists runs (loss)").connection.close()
-open("model.pt", "w").write(open("all.txt").read())
-"""
-EVALUATION = """\
-import os
-found = open("model.pt").read()
-is_tuned = os.path.exists("TUNED".lower())
-dated = os.path.getmtime("data/a.csv")
-"""
-PIPELINE = ("!cat data/*.csv >all.txt", TRAINING, EVALUATION)
-
-
-@pytest.mark.long
-def test_a_pipeline_of_programs_is_reused_until_its_data_changes(notebook):
-    def reused():
-        notebook.forget()
-        return ["attached to job" in notebook.run(cell) for cell in PIPELINE]
-
-    notebook.write({"data/a.csv": "a"})
-    assert reused() == [False] * 3
-    assert reused() == [True] * 3
-    for change, expected in (({"data/b.csv": "b"}, "ab"), ({"data/a.csv": "c"}, "cb")):
-        notebook.write(change)
-        assert reused() == [False] * 3
-        assert notebook.value("found") == expected
-    notebook.write({"notes.md": "unrelated"})
-    assert reused() == [True] * 3
-    (notebook.folder / "tuned").mkdir()
-    assert reused() == [True, True, False]
-    os.utime(notebook.folder / "data/a.csv", (1e9, 1e9))
-    assert reused() == [True, True, False]

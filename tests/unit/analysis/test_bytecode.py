@@ -8,7 +8,6 @@ import pytest
 
 from lakeshore.analysis import bytecode, dynamic, imports
 from lakeshore.analysis.code_objects import constructor_arguments, is_same_code
-from lakeshore.analysis.effects import effects_of
 from lakeshore.analysis.imports import Import
 
 
@@ -111,21 +110,6 @@ def test_a_literal_for_import_module_is_only_a_likely_import():
 def test_code_that_hides_what_it_uses(body, importer, reads_any):
     code = function(body)
     assert (dynamic.hidden_importer(code), dynamic.reads_any_global(code)) == (importer, reads_any)
-
-
-@pytest.mark.parametrize(
-    ("source", "only_assigns"),
-    [
-        ("a = f(b)", True),
-        ("a += b", True),
-        ("a.fit(b)", False),
-        ("a[1:2] = b", False),
-        ("for a in b: pass", False),
-        ("with a: pass", False),
-    ],
-)
-def test_the_effects_of_a_statement(source, only_assigns):
-    assert effects_of(compiled(source)).only_assigns == only_assigns
 
 
 @pytest.mark.parametrize(

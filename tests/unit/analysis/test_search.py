@@ -13,8 +13,6 @@ import pytest
 
 from lakeshore.analysis.object_graph import reachable
 from lakeshore.analysis.search import Search
-from lakeshore.cell_jobs.reuse.reach import Reach
-from lakeshore.cell_jobs.reuse.survey import Text, survey
 from lakeshore.cells.reachable import parts_of
 from lakeshore.cells.resume.process.user_code import Code, UserCode
 from lakeshore.shipping.moved_paths import Move, relocate
@@ -75,9 +73,6 @@ def namespace(monkeypatch):
 
 
 def assert_code_is_found(function, namespace):
-    reach = Reach(namespace)
-    reach.add(["value"], ["steps"])
-    assert function.__code__ in reach.codes
     user_code = UserCode([Code(compile("value.steps", "<cell>", "exec"), namespace)])
     assert function.__code__ in [each.code for each in user_code.codes]
     assert any(each is function.__code__ for each in reachable([namespace["value"]]))
@@ -153,15 +148,6 @@ def test_a_search_stops_where_it_is_told_to():
 def test_links_are_followed_on_request(link, follows):
     array = np.zeros(5)
     assert any(each is array for each in Search(follows_links=follows).through([link(array)])) is follows
-
-
-def test_a_survey_knows_keys_and_sizes(namespace):
-    found = survey(namespace["Box"](["a.csv", {"out": ("b.csv",)}]))
-    assert found.texts == [Text("item", "a.csv"), Text("out", "b.csv")]
-    assert found.is_small
-    assert survey(np.zeros(10**6)[:5]).is_small
-    assert not survey(np.zeros(10**6)).is_small
-    assert not survey(namespace["Mixed"]([0] * 10**5)).is_small
 
 
 @pytest.mark.parametrize(

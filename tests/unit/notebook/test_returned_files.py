@@ -12,14 +12,12 @@ from lakeshore import DispatchError, HttpDispatch, PlaneUnavailable
 from lakeshore.agent.job_files import job_file_routes
 from lakeshore.cell_jobs.fetch import bring_back
 from lakeshore.cell_jobs.returned import download, mentions
-from lakeshore.cell_jobs.reuse.sent_files import HostFiles
 from lakeshore.cells.stored import Stored
 from lakeshore.planes.host_files import BATCH_BYTES, AgentFiles, Range
 from lakeshore.planes.http import client
 from lakeshore.shipping.manifest import content_name
 from lakeshore.shipping.returned import read_pending
 from lakeshore.shipping.written_files import changed_since
-from lakeshore.tracking.stamps import FileUse
 
 ROW = {"state": "succeeded", "submitted_at": 0.0, "finished_at": 1.0}
 
@@ -132,15 +130,8 @@ def test_requests_survive_lost_responses_and_bad_ones_are_refused(job, server):
     piece, *others = files.read([Range(f"{stored.folder}/{name}", 1, 2) for name in ("a", "b", ".")])
     assert (piece.data, others) == (b"ex", [None, None])
     assert [fields[0] for fields in files.changed(stored.folder, 0)] == ["a"]
-    assert files.check("1", []) == {}
     with pytest.raises(DispatchError):
         files.read([Range("a", 0, BATCH_BYTES)] * 2)
-
-
-def test_an_old_agent_verifies_nothing(job, server):
-    del server.app.routes[-3:]
-    nothing = {"at": 0.0, "files": {}}
-    assert HostFiles(nothing, nothing, ROW, job({})).check("/data/set", FileUse("read")) == "unknown"
 
 
 @pytest.mark.parametrize(

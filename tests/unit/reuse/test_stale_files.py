@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from lakeshore import wire
-from lakeshore.cell_jobs.reuse.stale_files import Differences, Files, LocalFiles, stale_files
+from lakeshore.cell_jobs.reuse.stale_files import LocalFiles, stale_files
 from lakeshore.tracking.accesses import watching
 from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import TOO_MANY, Reads
@@ -29,47 +29,42 @@ def recorded(job):
 
 
 @pytest.mark.parametrize(
-    ("job", "since", "changed", "unsure"),
+    ("job", "since", "changed"),
     [
-        ("a.read_text()", "a.write_text('old')", [], []),
-        ("a.read_text()", "a.write_text('new')", ["data/a"], []),
-        ("a.read_text()", "a.unlink()", ["data/a"], []),
-        ("a.write_text(a.read_text() + '!')", "", [], []),
-        ("a.read_text(); a.unlink()", "", [], []),
-        ("a.exists()", "a.write_text('new')", [], []),
-        ("a.exists()", "a.unlink()", ["data/a"], []),
-        ("b.exists()", "b.touch()", ["data/b"], []),
-        ("os.listdir('data'); b.touch()", "", [], []),
-        ("os.listdir('data')", "b.touch()", ["data"], []),
-        ("b.write_text('out')", "b.write_text('other')", [], ["data/b (written by that job)"]),
-        ("b.write_text('out')", "b.unlink()", ["data/b"], []),
-        ("a.open('a').close()", "a.write_text('longer')", [], ["data/a (written by that job)"]),
-        ("a.unlink()", "a.touch()", ["data/a"], []),
-        ("b.touch(); b.unlink()", "b.touch()", [], []),
-        ("b.mkdir()", "b.rmdir()", ["data/b"], []),
-        ("os.path.getmtime(a)", "os.utime(a, (1, 1))", ["data/a"], []),
+        ("a.read_text()", "a.write_text('old')", []),
+        ("a.read_text()", "a.write_text('new')", ["data/a"]),
+        ("a.read_text()", "a.unlink()", ["data/a"]),
+        ("a.write_text(a.read_text() + '!')", "", []),
+        ("a.read_text(); a.unlink()", "", []),
+        ("a.exists()", "a.write_text('new')", []),
+        ("a.exists()", "a.unlink()", ["data/a"]),
+        ("b.exists()", "b.touch()", ["data/b"]),
+        ("os.listdir('data'); b.touch()", "", []),
+        ("os.listdir('data')", "b.touch()", ["data"]),
+        ("b.write_text('out')", "b.write_text('other')", ["data/b"]),
+        ("b.write_text('out')", "b.unlink()", ["data/b"]),
+        ("a.open('a').close()", "a.write_text('longer')", ["data/a"]),
+        ("a.unlink()", "a.touch()", ["data/a"]),
+        ("b.touch(); b.unlink()", "b.touch()", []),
+        ("b.mkdir()", "b.rmdir()", ["data/b"]),
+        ("os.path.getmtime(a)", "os.utime(a, (1, 1))", ["data/a"]),
     ],
 )
-def test_a_finished_job(job, since, changed, unsure):
+def test_a_finished_job(job, since, changed):
     uses = recorded(job)
     exec(since, {"os": os, "a": Path("data/a"), "b": Path("data/b")})
-    assert stale_files(uses, LocalFiles(), is_finished=True) == Differences(changed, unsure)
+    assert stale_files(uses, LocalFiles(), is_finished=True) == changed
 
 
 def test_a_running_job_may_have_added_to_a_directory_itself():
     uses = recorded("os.listdir('data')")
     Path("data/b").touch()
-    assert stale_files(uses, LocalFiles(), is_finished=False) == Differences(unsure=["data"])
-
-
-@pytest.mark.parametrize("job", ["a.read_text()", "a.write_text('')"])
-def test_files_on_another_machine_are_unverified(job):
-    found = stale_files(recorded(job), Files(), is_finished=True)
-    assert found.unverified == [f"{Path('data/a').absolute()} on another machine"]
+    assert stale_files(uses, LocalFiles(), is_finished=False) == []
+    assert stale_files(uses, LocalFiles(), is_finished=True) == ["data"]
 
 
 def test_files_beyond_the_limit_are_never_taken_as_unchanged():
-    assert stale_files({TOO_MANY: FileUse("read")}, LocalFiles(), is_finished=True).unverified
+    assert stale_files({TOO_MANY: FileUse("read")}, LocalFiles(), is_finished=True)
 
 
 @pytest.mark.parametrize(
@@ -82,7 +77,6 @@ def test_files_beyond_the_limit_are_never_taken_as_unchanged():
         (FileUse("changing"), None),
         (FileUse("maybe", Stamp(0, None, b"3")), "maybe 0  33"),
         (FileUse("maybe", Stamp(1, 2, None)), "maybe 1 2 "),
-        (FileUse("tree", period=(1, 2)), "tree 1 2"),
     ],
 )
 def test_a_use_has_the_bytes_that_earlier_releases_read(use, stored):
@@ -90,8 +84,13 @@ def test_a_use_has_the_bytes_that_earlier_releases_read(use, stored):
     assert FileUse.from_stored(stored) == use
 
 
+@pytest.mark.parametrize("stored", ["tree 1 2", "pattern 0  33", "ambiguous", "unverified"])
+def test_the_other_kinds_in_stored_jobs_are_ignored(stored):
+    assert FileUse.from_stored(stored) == FileUse("unused")
+
+
 @pytest.mark.parametrize("text", ["word " * 100, "<b>x</b>" * 1000, "a\0b"], ids=["name", "path", "null"])
 def test_a_text_that_cannot_be_a_path_is_no_input(text):
     assert recorded(f"os.path.exists({text!r})") == {}
     of_earlier_release = {str(Path.cwd() / text): FileUse("read")}
-    assert stale_files(of_earlier_release, LocalFiles(), is_finished=True) == Differences()
+    assert stale_files(of_earlier_release, LocalFiles(), is_finished=True) == []

@@ -1,9 +1,8 @@
-"""The patches that report file checks and entropy exist only while somebody needs them."""
+"""The patches that report file checks exist only while somebody needs them."""
 
 import genericpath
 import os
 import pickle
-import random
 import threading
 from pathlib import Path
 
@@ -94,18 +93,17 @@ class Shell:
         self.user_ns = {}
 
 
-def test_each_shell_is_restored_by_itself_and_urandom_by_the_last():
-    before = os.urandom, random._urandom
+def test_each_shell_is_restored_by_itself_and_chdir_by_the_last():
+    before = os.chdir
     first, second = Shell(), Shell()
     records = [LightRecord(first), LightRecord(second)]
     for record in records:
         record.start()
     records[0].stop()
     assert ("run_code" in vars(first), "run_code" in vars(second)) == (False, True)
-    assert type(os.urandom) is not type(len)
     records[1].stop()
     assert "run_code" not in vars(second)
-    assert (os.urandom, random._urandom) == before
+    assert os.chdir is before
 
 
 def test_a_read_only_method_of_the_shell_is_left_alone():

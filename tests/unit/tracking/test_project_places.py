@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from lakeshore.shipping.project import is_project
-from lakeshore.tracking import accesses, stamps
+from lakeshore.tracking import accesses
 from lakeshore.tracking.children import Children
-from lakeshore.tracking.places import Places
 
 DROPBOX = "Library/CloudStorage/Dropbox"
 GOOGLE = "Library/CloudStorage/GoogleDrive-ada@example.org"
@@ -100,16 +99,6 @@ def test_a_program_reports_the_files_of_a_project_among_packages(tmp_path):
         assert ("write", str(project / "a")) in children.reports()
     finally:
         children.close()
-
-
-def test_a_pattern_matches_in_a_project_with_brackets(tmp_path, monkeypatch):
-    project = tmp_path / "[2026] thesis"
-    project.mkdir()
-    (project / "a.csv").touch()
-    monkeypatch.chdir(project)
-    places = Places(str(project))
-    places.add(["*.csv"])
-    assert list(map(stamps.matches_of, places.patterns)) == [[str(project / "a.csv")]]
 
 
 @pytest.mark.parametrize(

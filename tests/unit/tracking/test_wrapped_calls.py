@@ -22,7 +22,7 @@ import pytest
 from lakeshore.base.patching import Patches
 from lakeshore.cells.clients import sqlite
 from lakeshore.tracking import accesses, wrapped_calls
-from lakeshore.tracking.activity import Activity
+from lakeshore.tracking.reads import Reads
 
 
 @pytest.fixture
@@ -150,21 +150,21 @@ def test_a_connection_of_the_users_module_is_still_recorded(light, module_in):
 
 def test_a_listener_does_not_hear_its_own_reads(light):
     Path("data").write_text("x")
-    activity = Activity(set())
-    with wrapped_calls.watching_settings(activity.note), effects() as seen:
+    reads = Reads(lambda uses: None, ())
+    with wrapped_calls.watching_settings(reads.note), effects() as seen:
         Path("data").read_text()
     assert [Path(arguments[0]).name for _, arguments in seen].count("data") == 1
-    assert str(Path("data").absolute()) in activity.read
+    assert reads.first_stamp(str(Path("data").absolute())).digest
 
 
 def test_the_variables_that_an_import_sets_are_told_from_the_notebooks(light, module_in, monkeypatch):
     for name in ("OF_IMPORT", "OF_NOTEBOOK"):
         monkeypatch.setenv(name, "0")
-    activity = Activity(set())
-    with wrapped_calls.watching_settings(activity.note):
+    reads = Reads(lambda uses: None, ())
+    with wrapped_calls.watching_settings(reads.note):
         module_in("site-packages", "import os\nos.environ.update(OF_IMPORT='1', OF_NOTEBOOK='1')")
         os.environ["OF_NOTEBOOK"] = "2"
-    assert activity.set_by_imports == {"OF_IMPORT"}
+    assert reads.set_by_imports == {"OF_IMPORT"}
 
 
 def test_a_wrapper_acts_like_its_original(light):

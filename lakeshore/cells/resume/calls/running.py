@@ -37,7 +37,7 @@ from lakeshore.functions.source import label_of
 from lakeshore.functions.yields import Yields
 from lakeshore.tracking import accesses, native
 from lakeshore.tracking.accesses import Access
-from lakeshore.tracking.patches import reporting_entropy, reporting_looks
+from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.resumable import Resume
 from lakeshore.worker import os_process
@@ -103,7 +103,6 @@ class ResumingCall:
             _recording_modules(),
             lending.in_job(list(self._option["sources"].values())),
             reporting_looks(),
-            reporting_entropy(),
             native.reporting(),
             Assigned(received.collected, None),  # the clients of a snapshot may be those of a module
         ):
@@ -144,7 +143,7 @@ class ResumingCall:
         with (
             accesses.watching(functools.partial(_note_setting, reads)),
             session.running(),
-            lending.borrowing(set(kinds.known), reads),
+            lending.borrowing(set(kinds.known)),
         ):
             if obstacle is not None:
                 session.name_obstacle(obstacle)

@@ -128,7 +128,7 @@ class FileContents(Aspect):
                 self._undo_lost_attempts()
             folder = self._backups / f"{self._attempt}-first"
             observer.writers.adopt_open(each.stream for found in file_handlers().values() for each in found)
-        self._use_log(FirstLog(folder, functools.partial(self._announce, folder), self.session.reads))
+        self._use_log(FirstLog(folder, functools.partial(self._announce, folder)))
         self._exits.enter_context(accesses.watching(self._on_early_access))
         self._allow_leftovers()
 
@@ -260,7 +260,7 @@ class FileContents(Aspect):
             shutil.rmtree(self._backups, ignore_errors=True)
             # The backups of an attempt that has lost its claim must not mix with those of the next.
             folder = self._backups / f"{self._attempt}-{self._tag}"
-            self._use_log(UndoLog(folder, remember, self.session.reads))
+            self._use_log(UndoLog(folder, remember))
             self._observer.forget_names()
         for path in self._mapped:
             self._observer.before_mapping(path)

@@ -21,7 +21,6 @@ from lakeshore.cells.resume.files import paths
 from lakeshore.cells.resume.files.remains import is_called_by_user
 from lakeshore.cells.resume.files.undo_log import Change, Kind, UndoLog
 from lakeshore.tracking.accesses import Access
-from lakeshore.tracking.reads import Reads
 
 _RECORDS: Final = "records"
 _COPIED_BYTES: Final = 32 * 1024 * 1024
@@ -43,8 +42,8 @@ class _Line(TypedDict, total=False):
 class FirstLog(UndoLog):
     """The changes since the start of an attempt. `announce` is called before the first of them."""
 
-    def __init__(self, folder: Path, announce: Callable[[], None], reads: Reads) -> None:
-        super().__init__(folder, self._add_change, reads, _COPIED_BYTES)
+    def __init__(self, folder: Path, announce: Callable[[], None]) -> None:
+        super().__init__(folder, self._add_change, _COPIED_BYTES)
         self._announce = announce
         self._unwritten: list[_Line] = []
         self._has_begun = False

@@ -41,12 +41,11 @@ def changed_since(since: float, cell: Cell, namespace: dict[str, Any]) -> set[st
     with_logs = (path + suffix for path in named for suffix in ("", "-wal", ".wal"))
     changed = {path for path in with_logs if _has_new_data(path, since)}
 
-    def enter(folder: str, listing: Listing) -> bool:
+    def visit(folder: str, listing: Listing) -> None:
         files = (f"{folder}{os.sep}{name}" for name in listing.files)
         changed.update(path for path in files if _has_new_data(path, since))
-        return True
 
-    skipped = walk([places.project, *sorted(places.folders)], places, enter, seconds=_SEARCH_SECONDS)
+    skipped = walk([places.project, *sorted(places.folders)], places, visit, seconds=_SEARCH_SECONDS)
     found = filter(places.includes, changed.union(skipped))
     return {paths.target_of(path.removesuffix("-wal").removesuffix(".wal")) for path in found}
 

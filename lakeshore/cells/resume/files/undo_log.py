@@ -16,7 +16,6 @@ from typing import Any, Final, Literal, NamedTuple
 
 from lakeshore.base import posix
 from lakeshore.cells.resume.files.paths import is_folder, size_of, version_of
-from lakeshore.tracking.reads import Reads
 
 MOST_FILES: Final = 500
 """The number of files that are recorded after one snapshot. Each record costs a commit."""
@@ -162,8 +161,6 @@ class UndoLog:
         Where to keep backups. It is created when it is first needed.
     remember : callable
         Stores a record durably.
-    reads : Reads
-        The job's inputs, to which a backup must not add its file.
 
     Attributes
     ----------
@@ -172,12 +169,11 @@ class UndoLog:
     """
 
     def __init__(
-        self, folder: Path, remember: Callable[[Change], None], reads: Reads, copied_bytes: int = COPIED_BYTES
+        self, folder: Path, remember: Callable[[Change], None], copied_bytes: int = COPIED_BYTES
     ) -> None:
         self.folder = folder
         self.shares_files = False
         self._remember = remember
-        self._reads = reads
         self.files: dict[str, LoggedFile] = {}
         self._room_bytes = copied_bytes
         self.is_full = False
@@ -291,7 +287,7 @@ class UndoLog:
         if found.st_size <= self._room_bytes:
             self._room_bytes -= found.st_size
             # A partial copy does not have the recorded version.
-            with self._reads.copying(path), contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):
                 shutil.copy2(path, backup, follow_symlinks=False)
         return False
 
