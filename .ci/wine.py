@@ -22,9 +22,7 @@ ROOT = Path(__file__).resolve().parents[1]
 VERSION = "3.12"
 WINE = Path("/usr/lib/wine/wine64")
 SERVER = Path("/usr/lib/wine/wineserver64")
-FOR_LONG_TESTS = (
-    "hypothesis matplotlib nbclient pandas polars pyarrow pytest pytest-timeout scikit-learn .[server]"
-)
+FOR_LONG_TESTS = "hypothesis matplotlib nbclient pandas polars pyarrow pytest pytest-timeout scikit-learn ."
 # Leave out .NET, the browser, the debugger and the drivers. NumPy needs Microsoft's own C library.
 OVERRIDES = "mscoree,mshtml,winedbg.exe,winemenubuilder.exe,mountmgr.sys=;ucrtbase=n,b"
 

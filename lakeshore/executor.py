@@ -257,7 +257,7 @@ class Executor(concurrent.futures.Executor):
             call if call.options.retries is not None else call.with_options(retries=self._retries)
             for call in calls
         ]
-        # Older control planes support only single submits.
+        # Legacy control planes support only single submits.
         ids = [self.queue.submit(calls[0])] if len(calls) == 1 else self.queue.submit_many(calls)
         return [self._watcher.follow(id, sent) for id in ids]
 

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from lakeshore.notebook_jobs.saved import save_notebook
     from lakeshore.operations.left_files import discard_versions
     from lakeshore.outputs.writing import before_reading, before_writing
-    from lakeshore.planes.base import inherit_public_methods
     from lakeshore.planes.default import fetch_key
     from lakeshore.shipping.own_folders.layout import pruning
     from lakeshore.worker.once.values import value_of
@@ -61,7 +60,6 @@ if TYPE_CHECKING:
     hooks.ensure_thread = ensure_thread
     hooks.fetch_key = fetch_key
     hooks.identify_call = identify
-    hooks.inherit_public_methods = inherit_public_methods
     hooks.joblib_backend = Backend
     hooks.keep_variables = keeping
     hooks.kernel_command = run_in_shell

@@ -47,9 +47,9 @@ class Inventory:
     n_unavailable_gpus : int
         How many of `gpus` no job can get at present, for example because another program fills them.
     is_exclusive : bool
-        Whether a worker with this inventory locks its GPUs for each job. Earlier releases do not say so.
+        Whether a worker with this inventory locks its GPUs for each job.
     takes_interrupts : bool
-        Whether a worker with this inventory passes interrupts on to its jobs. Earlier releases do not.
+        Whether a worker with this inventory passes interrupts on to its jobs.
     notebook : str
         If the worker stops with a kernel, the path of that kernel's notebook.
     """

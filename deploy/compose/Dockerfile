@@ -13,7 +13,7 @@ COPY lakeshore lakeshore
 COPY widgets widgets
 # hadolint ignore=SC2086
 RUN python -m venv /opt/lakeshore \
-  && /opt/lakeshore/bin/pip install --no-cache-dir ".[server,postgres,storage]" ${PACKAGES}
+  && /opt/lakeshore/bin/pip install --no-cache-dir ".[postgres,storage]" ${PACKAGES}
 
 FROM python:${PYTHON}-slim
 ARG SYSTEM_PACKAGES=""

@@ -93,6 +93,7 @@ class Agent(Routes):
             auth=False, storage=str(layout.folder("storage")), body_limit=MAX_BYTES, content_limit=sys.maxsize
         )
         app = create_app(store, options)
+        app.middleware.accepts_newer = True
         app.context.workers_root = layout.folder("work")
         cluster.prepare(layout.folder("work"))
         super().__init__(app.context)

@@ -54,7 +54,6 @@ discard_versions: Callable[[Any, list[str], bool], None] = _lazy("operations.lef
 ensure_thread: Callable[[Any, str], None] = _lazy("notebook.kernel_workers", "ensure_thread")
 fetch_key: Callable[[str, Path], bool] = _lazy("planes.default", "fetch_key")
 identify_call: Callable[[Any], list[str]] = _lazy("cell_jobs.reuse.call_identity", "identify")
-inherit_public_methods: Callable[[type], None] = _lazy("planes.base", "inherit_public_methods")
 joblib_backend: Callable[..., Any] = _lazy("joblib", "Backend")
 keep_variables: Callable[[dict[str, Any], Any, Any], AbstractContextManager[object]]
 keep_variables = _lazy("cells.ending", "keeping")

@@ -38,7 +38,7 @@ from lakeshore.cli.options import (
     with_plane,
 )
 from lakeshore.cli.output import FAILED, answer, progress_bar
-from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation, WaitTimeout
+from lakeshore.errors import DispatchError, UnknownInvocation, WaitTimeout
 from lakeshore.operations import actions, wait
 from lakeshore.operations.find import MAX_NAMES, find_ids, full_id, namesake_hint, queue_not_found, rows_of
 from lakeshore.operations.metrics import status_of
@@ -51,7 +51,7 @@ from lakeshore.operations.summary import JobSummary, describe, summarize
 from lakeshore.operations.why import explain, shell_command
 from lakeshore.operations.why import why as why_row
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.queues.stream import Stream, decode
 from lakeshore.states import TERMINAL, State, parse_states
@@ -137,7 +137,7 @@ def list_jobs(
             return answer([_for_json(summarize(plane, row)) for row in rows], "", json=True)
         return answer(rows, "", json=True)
     row_only = capabilities(plane).remote is not None and len(rows) > _MAX_REMOTE_SUMMARIES
-    output.print_jobs(_summaries(plane, rows, row_only=row_only))
+    output.print_jobs([summarize(plane, row, row_only=row_only) for row in rows])
     if len(rows) == limit and sys.stderr.isatty():
         output.note(f"for older jobs, add --before {rows[-1]['id']}")
     if not rows:
@@ -154,13 +154,6 @@ def list_jobs(
 def _say_if_unknown(plane: Plane, queue: str | None) -> None:
     if queue is not None and (note := queue_not_found(plane, queue)):
         output.note(visible(note))
-
-
-def _summaries(plane: Plane, rows: list[JobRow], *, row_only: bool = False) -> list[JobSummary]:
-    try:
-        return [summarize(plane, row, row_only=row_only) for row in rows]
-    except NotSupported:  # an older control plane does not return envelopes
-        return [summarize(plane, row, row_only=True) for row in rows]
 
 
 def _for_json(job: JobSummary) -> dict[str, Any]:

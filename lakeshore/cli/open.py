@@ -10,7 +10,6 @@ from typing import Final
 import typer
 
 from lakeshore.base.hub import hub_path
-from lakeshore.base.install import requiring
 from lakeshore.cli import output
 from lakeshore.cli.options import Json, with_plane
 from lakeshore.planes.base import capabilities
@@ -31,8 +30,8 @@ def open_page(plane: Plane, json: Json = False) -> None:
 
     client = capabilities(plane).remote
     if is_local := client is None:
-        with requiring("server", "the web page"):
-            from lakeshore.server.local import local_page
+        from lakeshore.server.local import local_page
+
         client = local_page(plane)  # type: ignore[arg-type]  # a plane without a control plane is a store
     is_open, link = browser.open_page(client), browser.link_to(client)
     output.answer({"url": link, "opened": is_open}, link, json=json)

@@ -11,7 +11,6 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import settings
-from lakeshore.base.install import requiring
 from lakeshore.base.text import parse_age, parse_duration, parse_size, timestamp
 from lakeshore.cli import output
 from lakeshore.cli.options import (
@@ -63,10 +62,9 @@ def serve(
         str,
         Option(
             "--legacy-lease",
-            "--field-lease",
             metavar="S",
-            help="How long a worker from an older version of lakeshore can run a job before the server "
-            "assumes that the worker has died. Older workers do not send heartbeats.",
+            help="How long a worker of dreamlake-lakeshore can run a job before the server assumes that the "
+            "worker has died. Those workers do not send heartbeats.",
         ),
     ] = "6h",
     max_body: Annotated[str, Option(metavar="BYTES", help="Maximum size of a request body.")] = "64M",
@@ -118,8 +116,8 @@ def serve(
         raise typer.BadParameter("--admin-token-file cannot be combined with --no-auth. Remove one of them.")
     if log not in ("text", "json", "off"):
         raise typer.BadParameter(f"--log: expected text, json or off, got {log!r}.")
-    with requiring("server", "the server"):
-        from lakeshore.server import Options, create_app, middleware, run
+    from lakeshore.server import Options, create_app, middleware, run  # other commands do not need starlette
+
     options = Options(
         auth=not no_auth,
         body_limit=read_value(parse_size, max_body, "--max-body"),

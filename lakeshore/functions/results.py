@@ -26,7 +26,7 @@ from lakeshore.functions.capture import path_to
 from lakeshore.functions.markers import Deferred
 from lakeshore.functions.pickler import PROTOCOL, Pickler, SmallFile, dumps, loads
 from lakeshore.metrics.numbers import numbers_in
-from lakeshore.wire import Pickled, pack_apart, readers
+from lakeshore.wire import Pickled, pack_apart
 
 own_names: ContextVar[Mapping[str, Any]] = ContextVar("lakeshore_own_names")
 """The globals of the function for which a value is being loaded. They may include by-value classes."""
@@ -106,7 +106,7 @@ class _Remover(_ResultPickler):
 def pickled(value: object, splits: Callable[[], bool] | None = None) -> Pickled:
     """Pickle a value. If `splits` returns True, its large buffers are kept out of band.
 
-    A value that has no ordinary pickle gets that of a cell's variable, which earlier releases cannot load.
+    A value that has no ordinary pickle gets that of a cell's variable.
 
     Raises
     ------
@@ -125,7 +125,7 @@ def pickled(value: object, splits: Callable[[], bool] | None = None) -> Pickled:
     else:
         return Pickled(*described(value), data, numbers_in(value), tuple(buffers))
     with contextlib.suppress(Exception):  # the first error explains more
-        if readers.loads_variables.get() and (whole := hooks.as_variable(value, pickler.reduce_named)):
+        if whole := hooks.as_variable(value, pickler.reduce_named):
             file = SmallFile()
             _, data, buffers = _ResultPickler(file, "", splits=splits).apart(whole, file)
             return Pickled(*described(value), data, numbers_in(value), tuple(buffers))

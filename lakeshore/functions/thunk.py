@@ -32,8 +32,9 @@ from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
 from lakeshore.wire.content import Split
+from lakeshore.wire.envelope import ACCEPTS
 from lakeshore.wire.ranks import check_ranks, on_ranks
-from lakeshore.wire.readers import ACCEPTS
+from lakeshore.wire.versions import WIRE_VERSION
 
 if TYPE_CHECKING:
     from lakeshore.functions.project.needs import Needs
@@ -118,11 +119,8 @@ class Options:
             )
 
     def __getstate__(self) -> list[Any]:
-        """Return the fields in order. Without the newer ones, the pickle is that of earlier releases."""
-        values = [getattr(self, each.name) for each in fields(self)]
-        if self.resume:
-            return values
-        return values[:-1] if self.ranks else values[:-2]
+        """Return the fields in order. Stored pickles have this form, and may lack the last fields."""
+        return [getattr(self, each.name) for each in fields(self)]
 
     def __setstate__(self, values: list[Any]) -> None:
         vars(self).update(zip((each.name for each in fields(self)), values, strict=False))
@@ -578,7 +576,7 @@ class Thunk:
         content = () if split is None else tuple(split.parts)
         if "holds" in cfg:  # content that is already stored, and that the job opens by name
             content = tuple(dict.fromkeys([*content, *cfg.pop("holds")]))
-        return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, 1, content, ACCEPTS)
+        return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, WIRE_VERSION, content, ACCEPTS)
 
     def _standby_options(
         self, plane: Plane, batch: dict[Any, Any] | None, split: Split | None, has_clients: bool

@@ -1,8 +1,8 @@
 """`CellReference`: say which cell of a saved notebook a shell has sent.
 
-It travels in the request's header, which every output repeats as its parent. So the journal has it even if
-the keeper is of an earlier release. In ``cellId``, it would make the run supersede that of a page or of
-another command, which may still be waiting for its output.
+It travels in the request's header, which every output repeats as its parent, so the journal has it. In
+``cellId``, it would make the run supersede that of a page or of another command, which may still be waiting
+for its output.
 """
 
 from __future__ import annotations

@@ -102,7 +102,9 @@ class Status(NamedTuple):
     n_cells : int
         The number of cells that are running or queued.
     saving : Saving or None
-        None only if the host runs an earlier release, which ignores a `Recall`.
+        The last save.
+    version : str
+        The keeper's version of lakeshore. It is empty without a keeper, and for one of 0.6 or earlier.
     """
 
     received: int
@@ -110,6 +112,7 @@ class Status(NamedTuple):
     open: list[str] | None
     n_cells: int
     saving: Saving | None = None
+    version: str = ""
 
 
 class Recall(NamedTuple):

@@ -117,7 +117,7 @@ def _note_hidden_name(plane: Plane, ref: str, id: str) -> None:
     row = None if ref == id else plane.get(id)
     if row is None or ref not in (row.get("key"), typed_key(row)):
         return
-    with suppress(NotSupported, ValueError):  # an older control plane, or a key that is not a valid name
+    with suppress(NotSupported, ValueError):  # a legacy control plane, or a key that is not a valid name
         named = [each["id"] for each in rows_of(plane, name=ref, limit=1, **own_jobs(plane))]
         if named and named != [id]:
             say([f"using job {id}, which has the key {ref!r}. For the job with that name, pass {named[0]}"])

@@ -14,7 +14,6 @@ import ipywidgets
 from IPython.core.getipython import get_ipython
 
 from lakeshore.base.hub import hub_path
-from lakeshore.base.install import requiring
 from lakeshore.notebook.panels.displays import Display
 from lakeshore.notebook.panels.surface import is_colab, widget_bundle
 from lakeshore.planes.base import capabilities
@@ -76,8 +75,8 @@ def _local_paragraphs(client: RemotePlane, link: str, words: str, *, is_open: bo
 
 
 def _local_page(plane: Plane) -> RemotePlane:
-    with requiring("server", "%lakeshore open"):
-        from lakeshore.server.local import local_page
+    from lakeshore.server.local import local_page  # it imports starlette
+
     return local_page(plane)  # type: ignore[arg-type]  # a plane that is not remote is a store
 
 

@@ -54,7 +54,6 @@ def make_function(
         "    def function():\n"
         "        if __cell__ is None:\n"
         "            pass\n"
-        f"        globals()[{WATCH!r}] = lambda value: value\n"  # for a worker of an earlier release
         "        return __start__(__cell__, globals())\n"
         "    return function\n"
     )

@@ -1,6 +1,6 @@
 """The files that a notebook carries inside its pickle, on a plane whose workers users start.
 
-Such workers may be from an earlier release. They all write these files into a temporary directory.
+A worker writes these files into a temporary directory.
 """
 
 from __future__ import annotations

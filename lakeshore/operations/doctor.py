@@ -121,7 +121,7 @@ def _served_files(plane: Plane) -> list[Finding]:
     try:
         return check_on_server(plane).findings()
     except NotSupported:
-        found = "not checked, because the server has an older version of lakeshore"
+        found = "not checked, because the control plane does not support it"
         return [
             Finding("files", "note", found, "run this command on the server's store, or upgrade the server")
         ]

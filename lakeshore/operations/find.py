@@ -30,7 +30,7 @@ RECENT_SUBMITS: Final = 50
 MAX_NAMES: Final = 1000
 """Number of jobs that a name selects at most."""
 _MAX_REMOTE_NAMES: Final = 50
-"""Number of recent jobs whose names are requested one by one from an older control plane."""
+"""Number of recent jobs whose names are requested one by one for a suggestion."""
 _PAGE: Final = 500
 _CANDIDATES_SHOWN: Final = 5
 _ELLIPSIS: Final = "\u2026"
@@ -140,8 +140,6 @@ def _named(plane: Plane, name: str, rows: list[JobRow]) -> list[str]:
         return [row["id"] for row in plane.invocations(name=name, limit=MAX_NAMES, **own_jobs(plane))]
     except ValueError:  # not a valid name
         return []
-    except NotSupported:  # an older control plane
-        return [row["id"] for row in rows[:_MAX_REMOTE_NAMES] if name_of(plane, row["id"]) == name]
 
 
 def stored_members(plane: Plane, members: Members, queue: str) -> list[str]:
@@ -163,7 +161,7 @@ def recent_sweeps(plane: Plane) -> Iterator[tuple[JobRow, wire.Envelope, Members
     """Yield the sweeps among the newest submits, newest first, each with the row and envelope of one job."""
     seen: set[str] = set()
     unseen = (row for row in rows_of(plane, **own_jobs(plane)) if row["id"] not in seen)
-    with contextlib.suppress(NotSupported):  # an older control plane cannot list jobs
+    with contextlib.suppress(NotSupported):  # a legacy control plane cannot list jobs
         for row in islice(unseen, RECENT_SUBMITS):
             envelope = listed_envelope(plane, row["id"])
             if envelope is not None and (members := Members.of(envelope)) is not None:

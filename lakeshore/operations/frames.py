@@ -24,7 +24,7 @@ _SCALAR_BYTES: Final = 64
 def newest_of(
     plane: Plane, rows: Mapping[str, int | None], journals: Mapping[str, int], *, most: int
 ) -> Newest:
-    """Call `BasePlane.newest`, or emulate it for an older control plane."""
+    """Call `BasePlane.newest`, or emulate it for a legacy control plane."""
     try:
         return capabilities(plane).newest(rows, journals, most=most)
     except NotSupported:

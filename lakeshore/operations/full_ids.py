@@ -68,7 +68,7 @@ def _matches(plane: Plane, short: set[str], *, exhaustive: bool) -> dict[str, li
     from lakeshore.operations.find import MAX_ROWS, rows_of  # a submit does not need that module
 
     matches: dict[str, list[str]] = {}
-    with contextlib.suppress(NotSupported):  # an older control plane cannot list jobs
+    with contextlib.suppress(NotSupported):  # a legacy control plane cannot list jobs
         for n_rows, row in enumerate(rows_of(plane, limit=sys.maxsize), 1):
             end = shorten_ids(row["id"])
             if end in short:

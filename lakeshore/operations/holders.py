@@ -18,7 +18,7 @@ _LOOK_SECONDS: Final = 0.1
 def holders(plane: Plane, process: str | None = None) -> list[Holder]:
     """Return the workers that keep a notebook's process, or only those that keep `process`.
 
-    An older control plane knows of none.
+    A legacy control plane knows of none.
     """
     try:
         found = capabilities(plane).holders()

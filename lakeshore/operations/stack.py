@@ -87,10 +87,7 @@ def _text(row: JobRow, stack: Stack | None, usage: Usage | None) -> str:
             return text
         return "\n".join([f"{text}, and was last seen here:", *call_lines(stack)])
     if stack is None:
-        return (
-            f"{job} is running, but its worker has reported no stack. The worker may have an older version "
-            f"of lakeshore. {_HOLDS_GIL}"
-        )
+        return f"{job} is running, but its worker has reported no stack. {_HOLDS_GIL}"
     return "\n".join([f"{job} is running", *stack_lines(stack, usage, run_time(row, time.time()) or 0.0)])
 
 

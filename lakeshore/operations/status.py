@@ -39,7 +39,7 @@ def needs_of(plane: Plane, id: str) -> list[Need]:
     """Return all dependencies of a job, including the finished ones."""
     try:
         return capabilities(plane).needs(id)
-    except NotSupported:  # an older control plane
+    except NotSupported:  # a legacy control plane
         return []
 
 
@@ -67,7 +67,7 @@ def limits_of(plane: Plane, queue: str | None = None) -> dict[str, Limits]:
     """Return the limits of one queue or of all queues, by queue name. Queues without limits are omitted."""
     try:
         return capabilities(plane).limits(queue)
-    except NotSupported:  # an older control plane
+    except NotSupported:  # a legacy control plane
         return {}
 
 

@@ -295,7 +295,7 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
     try:
         job = summarize(plane, row)
         envelope = wire.Envelope.from_bytes(plane.envelope(row["id"]) or b"")
-    except NotSupported:  # an older control plane does not return envelopes
+    except NotSupported:  # a legacy control plane does not return envelopes
         job = summarize(plane, row, row_only=True)
     except UnpackError:
         is_resumable = False

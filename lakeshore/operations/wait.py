@@ -33,7 +33,16 @@ _DIAGNOSIS_SECONDS: Final = 2.0
 """Time limit for each request of a diagnosis, and for following a long chain of dependencies."""
 _SHORT_CHAIN: Final = 3
 """A longer chain of dependencies is abbreviated to its first and last links."""
-_STALLED_CAUSES: Final = ("paused", "later", "retry", "no_worker", "own_workers", "lost", "space")
+_STALLED_CAUSES: Final = (
+    "paused",
+    "later",
+    "retry",
+    "no_worker",
+    "own_workers",
+    "old_workers",
+    "lost",
+    "space",
+)
 _DURATIONS: Final = re.compile(r"(\b\d+(\.\d+)? [a-z]+ ?)+")
 
 

@@ -23,6 +23,7 @@ from lakeshore.operations.gpus import gpu_wait
 from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import job_mismatch
+from lakeshore.operations.old_workers import needed_upgrade
 from lakeshore.operations.position import IN_LINE, Position, ahead_text
 from lakeshore.operations.saving import saving_of
 from lakeshore.operations.served_queues import advice_for_member
@@ -98,6 +99,7 @@ class Why:
     cause : str
         One of ``waits`` (for a dependency), ``paused``, ``later``, ``retry``, ``limit``, ``rate``,
         ``no_worker``, ``own_workers`` (the job needs its owner's workers, which are not running),
+        ``old_workers`` (the workers have an older release of lakeshore than the job),
         ``turn`` (the workers are busy with other jobs), ``gpu`` (something else uses their GPUs),
         ``running``, ``space`` (its result waits for disk space) and ``lost`` (the job's worker is gone), or
         the state of a finished job.
@@ -169,6 +171,10 @@ def explain_row(plane: Plane, row: Mapping[str, Any], render: Render | None = No
             f"last polled {_since_poll(plane, queue)} ago"
         )
         reason = replace(reason, text=text)
+    if reason.cause == "turn":
+        takers = Takers.of(plane, queue, row.get("owner"))
+        if upgrade := needed_upgrade(plane, row, takers, is_quick=False):
+            reason = Why("old_workers", upgrade)
     if reason.cause in ("turn", "failed") and (difference := job_mismatch(plane, row)):
         reason = replace(reason, text=f"{reason.text.removesuffix('.')}. {difference}")
     return with_position(plane, row, reason).rendered(render or partial(command_for, plane))
@@ -305,6 +311,8 @@ def _of_queued(plane: Plane, row: Mapping[str, Any], takers: Takers) -> Iterator
     limits = queue_limits(plane, queue)
     if limits.paused:
         yield _suggesting("paused", f"queue {queue!r} is paused", Suggestion("resume", queue))
+    if upgrade := needed_upgrade(plane, row, takers, is_quick=True):
+        yield Why("old_workers", upgrade)
     if (row["not_before"] or 0.0) > now:
         if reason := reason_to_wait(row["error"]):
             advice = "To run both at once, give each version its own file name"

@@ -62,9 +62,7 @@ def replacing(
 @contextlib.contextmanager
 def _recorded(folder: Path, change: _Change, merged: bytes) -> Iterator[None]:
     _next_record(change).write_bytes(merged)
-    # Workers of 0.5.0 read the descriptions of sweeps too, and know no `source`.
-    fields = {name: value for name, value in change._asdict().items() if value is not None}
-    posix.write_atomically(folder / _PENDING, zlib.compress(json.dumps(fields).encode()))
+    posix.write_atomically(folder / _PENDING, zlib.compress(json.dumps(change._asdict()).encode()))
     try:
         yield
     except OSError:

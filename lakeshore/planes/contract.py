@@ -18,7 +18,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Literal, NamedTuple, NotRequired, Protocol, TypedDict, cast, runtime_checkable
 
-from lakeshore.base import hooks
 from lakeshore.errors import DispatchError
 from lakeshore.settings import MAX_BYTES
 from lakeshore.states import TERMINAL, State
@@ -253,11 +252,6 @@ class Plane(Protocol):
     Every method raises `ValueError` for an invalid argument before anything is written, and
     `PlaneUnavailable` if the plane cannot be reached or used.
     """
-
-    def __init_subclass__(cls, **kwargs: Any) -> None:
-        super().__init_subclass__(**kwargs)
-        if Plane in cls.__bases__ and not cls.__module__.startswith("lakeshore."):
-            hooks.inherit_public_methods(cls)  # backward compatibility
 
     @property
     def trusted(self) -> bool:

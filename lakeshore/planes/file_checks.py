@@ -9,7 +9,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.health import Finding
 from lakeshore.planes.protocol import Route
 
-CHECK_FILES: Final = Route("POST", "/v1/namespaces/{ns}/check-files", extension=True, later=True)
+CHECK_FILES: Final = Route("POST", "/v1/namespaces/{ns}/check-files", extension=True)
 CHECK_SECONDS: Final = 10.0
 """How long the search may take. It begins with the newest jobs."""
 _RESTORE: Final = (

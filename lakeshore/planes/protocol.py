@@ -35,6 +35,8 @@ from lakeshore.states import State
 
 HEADER: Final = "Lakeshore-Protocol"
 VERSION: Final = "1"
+RELEASE_HEADER: Final = "Lakeshore-Version"
+"""A response header with the server's version of lakeshore. A server without it cannot read our envelopes."""
 FINISHED: Final = "Lakeshore-Finished"
 """A response header. The journal was already finished, so the end of this stream is the journal's end."""
 FORMER: Final = "Lakeshore-Former-Tokens"
@@ -68,14 +70,11 @@ class Route:
         The HTTP method, and a path with ``{placeholders}``. Each placeholder is one percent-encoded segment.
     extension : bool
         Whether the route exists only on servers that send `HEADER`.
-    later : bool
-        Whether servers of the first release lack the route, although they send `HEADER`.
     """
 
     method: str
     template: str
     extension: bool = False
-    later: bool = False
 
     def path(self, **names: str) -> str:
         """Return the path with its placeholders filled in.
@@ -94,76 +93,76 @@ class Route:
 _NS = "/v1/namespaces/{ns}"
 SUBMIT: Final = Route("POST", f"{_NS}/producer/submit")
 SUBMIT_MANY: Final = Route("POST", f"{_NS}/producer/submit-many", extension=True)
-SUBMIT_GRAPH: Final = Route("POST", f"{_NS}/producer/submit-graph", extension=True, later=True)
-"""Like `SUBMIT_MANY`, for jobs with dependencies or tags. Servers that would ignore those lack the route."""
+SUBMIT_GRAPH: Final = Route("POST", f"{_NS}/producer/submit-graph", extension=True)
+"""Like `SUBMIT_MANY`, for jobs with dependencies or tags."""
 AWAIT: Final = Route("POST", f"{_NS}/producer/await")
 STREAM: Final = Route("GET", f"{_NS}/producer/invocations/{{id}}/result/stream")
 GET: Final = Route("GET", f"{_NS}/invocations/{{id}}", extension=True)
 ENVELOPE: Final = Route("GET", f"{_NS}/invocations/{{id}}/envelope", extension=True)
 INVOCATIONS: Final = Route("GET", f"{_NS}/invocations", extension=True)
-SEARCH: Final = Route("POST", f"{_NS}/search", extension=True, later=True)
+SEARCH: Final = Route("POST", f"{_NS}/search", extension=True)
 """Like `INVOCATIONS`, with filters for tag, name, argument and time."""
-SEARCH_MANY: Final = Route("POST", f"{_NS}/search-many", extension=True, later=True)
-TAG: Final = Route("POST", f"{_NS}/invocations/{{id}}/tags", extension=True, later=True)
-PAGE_CODE: Final = Route("POST", "/page/code", extension=True, later=True)
+SEARCH_MANY: Final = Route("POST", f"{_NS}/search-many", extension=True)
+TAG: Final = Route("POST", f"{_NS}/invocations/{{id}}/tags", extension=True)
+PAGE_CODE: Final = Route("POST", "/page/code", extension=True)
 QUEUES: Final = Route("GET", f"{_NS}/queues", extension=True)
 COUNT: Final = Route("GET", f"{_NS}/queues/{{queue}}/count", extension=True)
 WORKERS: Final = Route("GET", f"{_NS}/workers", extension=True)
-INVENTORIES: Final = Route("GET", f"{_NS}/inventories", extension=True, later=True)
-HOLDERS: Final = Route("GET", f"{_NS}/holders", extension=True, later=True)
-HOLDER_REPORT: Final = Route("POST", f"{_NS}/holders/report", extension=True, later=True)
-HOLDER_FORGET: Final = Route("POST", f"{_NS}/holders/forget", extension=True, later=True)
-HOLDER_RELEASE: Final = Route("POST", f"{_NS}/holders/release", extension=True, later=True)
+INVENTORIES: Final = Route("GET", f"{_NS}/inventories", extension=True)
+HOLDERS: Final = Route("GET", f"{_NS}/holders", extension=True)
+HOLDER_REPORT: Final = Route("POST", f"{_NS}/holders/report", extension=True)
+HOLDER_FORGET: Final = Route("POST", f"{_NS}/holders/forget", extension=True)
+HOLDER_RELEASE: Final = Route("POST", f"{_NS}/holders/release", extension=True)
 CANCEL: Final = Route("POST", f"{_NS}/invocations/{{id}}/cancel", extension=True)
-INTERRUPT: Final = Route("POST", f"{_NS}/invocations/{{id}}/interrupt", extension=True, later=True)
-WITHDRAW: Final = Route("POST", f"{_NS}/invocations/{{id}}/withdraw", extension=True, later=True)
+INTERRUPT: Final = Route("POST", f"{_NS}/invocations/{{id}}/interrupt", extension=True)
+WITHDRAW: Final = Route("POST", f"{_NS}/invocations/{{id}}/withdraw", extension=True)
 REQUEUE: Final = Route("POST", f"{_NS}/invocations/{{id}}/requeue", extension=True)
-RESUME: Final = Route("POST", f"{_NS}/invocations/{{id}}/resume", extension=True, later=True)
-POST_MORTEM: Final = Route("GET", f"{_NS}/invocations/{{id}}/post-mortem", extension=True, later=True)
-NEEDS: Final = Route("GET", f"{_NS}/invocations/{{id}}/needs", extension=True, later=True)
-AHEAD: Final = Route("GET", f"{_NS}/invocations/{{id}}/ahead", extension=True, later=True)
-OWNERS: Final = Route("GET", f"{_NS}/owners", extension=True, later=True)
-CALLER: Final = Route("GET", f"{_NS}/caller", extension=True, later=True)
-LIMITS: Final = Route("GET", f"{_NS}/limits", extension=True, later=True)
-SET_LIMITS: Final = Route("POST", f"{_NS}/limits/set", extension=True, later=True)
-CHANGE_LIMITS: Final = Route("POST", f"{_NS}/limits/change", extension=True, later=True)
-SET_NAME_LIMITS: Final = Route("POST", f"{_NS}/limits/names/set", extension=True, later=True)
-SCHEDULES: Final = Route("GET", f"{_NS}/schedules", extension=True, later=True)
-SET_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/set", extension=True, later=True)
-SWAP_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/swap", extension=True, later=True)
-PAUSE_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/pause", extension=True, later=True)
-REMOVE_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/remove", extension=True, later=True)
-RUN_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/run", extension=True, later=True)
+RESUME: Final = Route("POST", f"{_NS}/invocations/{{id}}/resume", extension=True)
+POST_MORTEM: Final = Route("GET", f"{_NS}/invocations/{{id}}/post-mortem", extension=True)
+NEEDS: Final = Route("GET", f"{_NS}/invocations/{{id}}/needs", extension=True)
+AHEAD: Final = Route("GET", f"{_NS}/invocations/{{id}}/ahead", extension=True)
+OWNERS: Final = Route("GET", f"{_NS}/owners", extension=True)
+CALLER: Final = Route("GET", f"{_NS}/caller", extension=True)
+LIMITS: Final = Route("GET", f"{_NS}/limits", extension=True)
+SET_LIMITS: Final = Route("POST", f"{_NS}/limits/set", extension=True)
+CHANGE_LIMITS: Final = Route("POST", f"{_NS}/limits/change", extension=True)
+SET_NAME_LIMITS: Final = Route("POST", f"{_NS}/limits/names/set", extension=True)
+SCHEDULES: Final = Route("GET", f"{_NS}/schedules", extension=True)
+SET_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/set", extension=True)
+SWAP_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/swap", extension=True)
+PAUSE_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/pause", extension=True)
+REMOVE_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/remove", extension=True)
+RUN_SCHEDULE: Final = Route("POST", f"{_NS}/schedules/run", extension=True)
 PRUNE: Final = Route("POST", f"{_NS}/prune", extension=True)
-PRUNABLE: Final = Route("POST", f"{_NS}/prunable", extension=True, later=True)
-DELETE: Final = Route("POST", f"{_NS}/delete", extension=True, later=True)
-SUPERSEDED: Final = Route("POST", f"{_NS}/drop-superseded", extension=True, later=True)
-UNKNOWN_FILES: Final = Route("POST", f"{_NS}/delete-unknown-files", extension=True, later=True)
-LEFT_FILES: Final = Route("POST", f"{_NS}/delete-left-files", extension=True, later=True)
-SPACE: Final = Route("POST", f"{_NS}/space", extension=True, later=True)
+PRUNABLE: Final = Route("POST", f"{_NS}/prunable", extension=True)
+DELETE: Final = Route("POST", f"{_NS}/delete", extension=True)
+SUPERSEDED: Final = Route("POST", f"{_NS}/drop-superseded", extension=True)
+UNKNOWN_FILES: Final = Route("POST", f"{_NS}/delete-unknown-files", extension=True)
+LEFT_FILES: Final = Route("POST", f"{_NS}/delete-left-files", extension=True)
+SPACE: Final = Route("POST", f"{_NS}/space", extension=True)
 TRIM: Final = Route("POST", f"{_NS}/journals/{{id}}/trim", extension=True)
 LOOK: Final = Route("POST", f"{_NS}/journals/read", extension=True)
-NEWEST: Final = Route("POST", f"{_NS}/journals/newest", extension=True, later=True)
-CONTENT: Final = Route("GET", f"{_NS}/content", extension=True, later=True)
-CONTENT_HOLD: Final = Route("POST", f"{_NS}/content/hold", extension=True, later=True)
-CONTENT_RELEASE: Final = Route("POST", f"{_NS}/content/release", extension=True, later=True)
-CONTENT_WRITE: Final = Route("POST", f"{_NS}/content/write", extension=True, later=True)
-CONTENT_PUT: Final = Route("PUT", f"{_NS}/content/bytes", extension=True, later=True)
-"""Like `CONTENT_WRITE`, with the bytes as the body. Servers that have it report a ``put_limit``."""
-CONTENT_READ: Final = Route("POST", f"{_NS}/content/read", extension=True, later=True)
-CONTENT_CHECK: Final = Route("POST", f"{_NS}/content/check", extension=True, later=True)
+NEWEST: Final = Route("POST", f"{_NS}/journals/newest", extension=True)
+CONTENT: Final = Route("GET", f"{_NS}/content", extension=True)
+CONTENT_HOLD: Final = Route("POST", f"{_NS}/content/hold", extension=True)
+CONTENT_RELEASE: Final = Route("POST", f"{_NS}/content/release", extension=True)
+CONTENT_WRITE: Final = Route("POST", f"{_NS}/content/write", extension=True)
+CONTENT_PUT: Final = Route("PUT", f"{_NS}/content/bytes", extension=True)
+"""Like `CONTENT_WRITE`, with the bytes as the body. `CONTENT` reports its ``put_limit``."""
+CONTENT_READ: Final = Route("POST", f"{_NS}/content/read", extension=True)
+CONTENT_CHECK: Final = Route("POST", f"{_NS}/content/check", extension=True)
 POLL: Final = Route("POST", "/v1/daemon/poll")
-ANNOUNCE: Final = Route("POST", "/v1/daemon/announce", extension=True, later=True)
+ANNOUNCE: Final = Route("POST", "/v1/daemon/announce", extension=True)
 ACK: Final = Route("POST", "/v1/daemon/ack")
 CHUNK: Final = Route("POST", "/v1/daemon/result-chunk")
 HEARTBEAT: Final = Route("POST", "/v1/daemon/heartbeat", extension=True)
 RELEASE: Final = Route("POST", "/v1/daemon/release", extension=True)
 END_MANY: Final = Route("POST", "/v1/daemon/end-many", extension=True)
-CHECKPOINT: Final = Route("POST", "/v1/daemon/checkpoint", extension=True, later=True)
-CHECKPOINT_CHUNK: Final = Route("POST", "/v1/daemon/checkpoint-chunk", extension=True, later=True)
-"""Like `CHUNK`, for the frames of a checkpoint. Older servers would mistake their journal for a topic."""
-CUT_LOG: Final = Route("POST", "/v1/daemon/cut-log", extension=True, later=True)
-SAVE_POST_MORTEM: Final = Route("POST", "/v1/daemon/post-mortem", extension=True, later=True)
+CHECKPOINT: Final = Route("POST", "/v1/daemon/checkpoint", extension=True)
+CHECKPOINT_CHUNK: Final = Route("POST", "/v1/daemon/checkpoint-chunk", extension=True)
+"""Like `CHUNK`, for the frames of a checkpoint."""
+CUT_LOG: Final = Route("POST", "/v1/daemon/cut-log", extension=True)
+SAVE_POST_MORTEM: Final = Route("POST", "/v1/daemon/post-mortem", extension=True)
 GUARDED: Final = (ACK, CHUNK, HEARTBEAT, RELEASE, CHECKPOINT, CHECKPOINT_CHUNK, CUT_LOG, SAVE_POST_MORTEM)
 """The routes that require the caller's claim. On these, 409 and 404 mean that the claim is lost."""
 
@@ -419,9 +418,14 @@ def frame_item(seq: int, data: bytes) -> bytes | None:
 
 PLANE_MOVED: Final = "plane_moved"
 """The error code of a server whose store was permanently moved."""
+NO_ROUTE: Final = "route not found. Check the path."
+"""The message for an unknown path. Only an agent has the routes for the files of a host, for example."""
+WRONG_VERSION: Final = "wrong_version"
+"""The error code of a server that does not accept the client's release."""
 STATUSES: Final[dict[str, int]] = {
     "bad_request": 400,
     "wrong_host": 400,
+    WRONG_VERSION: 400,
     "unauthorized": 401,
     "forbidden": 403,
     "not_found": 404,

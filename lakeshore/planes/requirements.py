@@ -49,11 +49,12 @@ class Difference(NamedTuple):
 
 
 class Requirements(NamedTuple):
-    """The Python version ("" for any) and the packages that a job uses, and its ranks (0 if it has none)."""
+    """The Python version ("" for any) and the packages that a job uses, its ranks (0 if none) and its `v`."""
 
     python: str = ""
     packages: tuple[Package, ...] = ()
     ranks: int = 0
+    wire_version: int = 1
 
     @classmethod
     def of(cls, fn: Mapping[str, Any]) -> Requirements:
@@ -71,7 +72,7 @@ class Requirements(NamedTuple):
     def in_envelope(cls, data: bytes | None) -> Requirements:
         """Read the requirements from a serialized job. A plain payload has none."""
         envelope = stored_envelope(data)
-        return cls() if envelope is None else cls.of(envelope.fn)
+        return cls() if envelope is None else cls.of(envelope.fn)._replace(wire_version=envelope.v)
 
     @classmethod
     def like(cls, inventory: Inventory) -> Requirements:

@@ -13,6 +13,8 @@ from lakeshore.errors import UnpackError
 from lakeshore.ids import new_id
 from lakeshore.planes.contract import Submission, check_number, check_tags
 from lakeshore.planes.cron import check_meaning, standard_expression, standard_zone
+from lakeshore.wire.envelope import version_in
+from lakeshore.wire.versions import release_name
 
 MISSED: Final = ("once", "skip", "all")
 LATE_SECONDS: Final = 300.0
@@ -95,7 +97,15 @@ def _is_new(schedule: Schedule) -> bool:
 
 
 def submissions_for(schedule: Schedule, id: str) -> list[Submission]:
-    """Return the submissions for one scheduled time: the job `id`, and its notification job, if any."""
+    """Return the submissions for one scheduled time: the job `id`, and its notification job, if any.
+
+    Raises
+    ------
+    ValueError
+        If a newer release has stored the schedule.
+    """
+    if (version := version_in(schedule.envelope)) > wire.WIRE_VERSION:
+        raise ValueError(f"the schedule needs lakeshore {release_name(version)}. Upgrade lakeshore.")
     job = Submission(
         envelope=schedule.envelope,
         id=id,

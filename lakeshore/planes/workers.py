@@ -45,6 +45,7 @@ class DescribedWorker(NamedTuple):
     host: str
     is_busy: bool
     inventory: Inventory
+    version: str = ""
 
 
 def new_worker_id(share: Share | None = None) -> str:

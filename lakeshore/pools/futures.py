@@ -233,7 +233,7 @@ class Watcher:
                 news = self._remote.look(
                     {}, {id: self._marks.get(id) for id in ids}, hold=_LONGEST_PAUSE
                 ).rows
-            except NotSupported:  # an older control plane
+            except NotSupported:  # a legacy control plane
                 self._remote = None
             else:
                 self._marks |= {id: mark for id, (mark, _) in news.items()}

@@ -91,7 +91,7 @@ def with_notice(plane: Plane, item: Submission, notify: Notify) -> bytes:
     if address is None:
         _check_variable(plane)
     notice = _notice([item], [item.id], address, has_page=False).envelope
-    return replace(envelope, cfg={**envelope.cfg, NOTICE: notice}).to_bytes()
+    return replace(envelope, cfg={**envelope.cfg, NOTICE: notice}, v=wire.WIRE_VERSION).to_bytes()
 
 
 def read_address(notify: Notify) -> str | list[str] | None:
@@ -178,7 +178,9 @@ def _notice(
         fn["address"] = address
     cfg: JobConfig = {"name": f"notice of {what}", "retries": RETRIES, "backoff": BACKOFF}
     id = new_id()
-    envelope = wire.Envelope(id=id, fn=fn, args=wire.pack([]), kwargs=wire.pack({}), cfg=cfg)
+    envelope = wire.Envelope(
+        id=id, fn=fn, args=wire.pack([]), kwargs=wire.pack({}), cfg=cfg, v=wire.WIRE_VERSION
+    )
     return Submission(
         envelope=envelope.to_bytes(),
         id=id,

@@ -67,11 +67,11 @@ class App:
 
         self._lifespan = Router(lifespan=lifespan)
         self._find_route = functools.lru_cache(maxsize=_CACHED_PATHS)(self._match)
-        self._middleware = Middleware(self._answer, options, self.metrics)
+        self.middleware = Middleware(self._answer, options, self.metrics)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one HTTP request, or the application's lifespan events."""
-        serve = self._middleware if scope["type"] == "http" else self._lifespan
+        serve = self.middleware if scope["type"] == "http" else self._lifespan
         await serve(scope, receive, send)
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -80,7 +80,7 @@ class App:
         if route is not None:
             await route.handle(scope, receive, send)
             return
-        response = refused(Request(scope, receive), Refusal("not_found", "route not found. Check the path."))
+        response = refused(Request(scope, receive), Refusal("not_found", protocol.NO_ROUTE))
         await response(scope, receive, send)
 
     def _match(self, path: str) -> tuple[ApiRoute | None, dict[str, str]]:

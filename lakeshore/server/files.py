@@ -82,7 +82,6 @@ _SLOWEST_STORAGE: Final = 1024 * 1024
 """The minimum transfer rate expected of a storage, in bytes per second."""
 _BUFFER_BYTES: Final = 256 * 1024
 """How much of an upload is held in memory."""
-_MOST_RUNNING: Final = 200
 
 
 def _check_size(value: int, name: str) -> int:
@@ -338,20 +337,7 @@ class FileRoutes(Routes):
         id, token = call.body["invocation_id"], call.token
         if id is not None:
             return call.plane.owners_of([id]).get(id)
-        if token is None:
-            return None
-        if token.role != "worker" or call.body["operation"] == "put":
-            return token.user
-        # A worker of 0.4.0 does not say for which job it reads. That is only certain if all have one owner.
-        running = call.plane.invocations(state=State.RUNNING, limit=_MOST_RUNNING)
-        if len(running) == _MOST_RUNNING or not any(job.get("owner") for job in running):
-            return None
-        owners = set()
-        for job in running:
-            row = call.plane.row_of(job["id"])
-            if row is not None and self._context.is_maker(token, row, job["fence"]):
-                owners.add(job.get("owner"))
-        return owners.pop() if len(owners) == 1 else None
+        return None if token is None else token.user
 
     def _claim_for(self, call: Call, key: str, claim: Claim | None) -> Claim | None:
         """Return the claim for writing a key in `JOBS`, which must belong to the key's job. Blocks.

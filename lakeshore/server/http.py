@@ -13,14 +13,15 @@ from starlette.responses import Response
 from lakeshore.base.text import encodable
 from lakeshore.errors import LakeshoreError
 from lakeshore.planes import protocol
-from lakeshore.planes.protocol import HEADER, MSGPACK, SMALL_LIMIT, VERSION
+from lakeshore.planes.protocol import HEADER, MSGPACK, RELEASE_HEADER, SMALL_LIMIT, VERSION
 from lakeshore.server.options import Options
+from lakeshore.version import __version__
 
 T = TypeVar("T")
 JSON: Final = "application/json"
 JSON_BYTES: Final = 256 * 1024
 """The maximum size of a JSON request body."""
-PROTOCOL: Final = {HEADER: VERSION}
+PROTOCOL: Final = {HEADER: VERSION, RELEASE_HEADER: __version__}
 
 
 class Refusal(Exception):

@@ -1,4 +1,4 @@
-"""The outermost layer: it checks Host and Origin, and counts and logs each request.
+"""The outermost layer: it checks Host, Origin and the client's release, and counts and logs each request.
 
 Paths are matched while still percent-encoded, so that an encoded ``/`` or ``..`` cannot change the route.
 """
@@ -19,10 +19,13 @@ from urllib.parse import urlsplit
 from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from lakeshore.planes.protocol import WRONG_VERSION
 from lakeshore.server.http import Refusal, refused
 from lakeshore.server.metrics import Metrics
 from lakeshore.server.options import Options
 from lakeshore.server.tokens import PREFIX
+from lakeshore.version import __version__
+from lakeshore.wire.versions import SERVED, UPGRADE, WIRE_VERSION, release_name, release_number
 
 _log = logging.getLogger("lakeshore.server")
 access = logging.getLogger("lakeshore.server.access")
@@ -36,12 +39,22 @@ _HOST: Final = re.compile(
 _SAME_ORIGIN: Final = (b"cross-origin-resource-policy", b"same-origin")
 """This header prevents pages of other sites from loading responses, even as images."""
 _BROWSER_HEADERS: Final = frozenset({b"origin", b"sec-fetch-site"})
+_CLIENT: Final = re.compile(r"lakeshore/([0-9A-Za-z.+!-]{1,40})")
+_FOR_ANY_RELEASE: Final = frozenset({"/healthz", "/readyz"})
 _UNMATCHED: Final = "unmatched"
 _METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 
 
 class Middleware:
-    """The outermost layer of the application."""
+    """The outermost layer of the application.
+
+    Attributes
+    ----------
+    accepts_newer : bool
+        Whether newer releases may connect. An agent allows that, since they upgrade it before they submit.
+    """
+
+    accepts_newer = False
 
     def __init__(self, app: ASGIApp, options: Options, metrics: Metrics) -> None:
         self._app, self._options, self._metrics = app, options, metrics
@@ -66,7 +79,7 @@ class Middleware:
         scope["path"] = raw.decode("latin-1")
         request = Request(scope, receive)
         try:
-            refusal = self._check_origin(request)
+            refusal = self._check_origin(request) or self._check_release(request)
             if refusal is not None:
                 await refused(request, refusal)(scope, receive, counting_send)
             else:
@@ -100,6 +113,22 @@ class Middleware:
             if site.strip().lower() not in ("same-origin", "none") and not _is_visit(request):
                 return Refusal("forbidden", "cross-site requests are not allowed (see Sec-Fetch-Site).")
         return None
+
+    def _check_release(self, request: Request) -> Refusal | None:
+        """Return the error for a client or worker of a release that this server does not accept, or None."""
+        client = _CLIENT.match(request.headers.get("user-agent", ""))
+        number = None if client is None else release_number(client[1])
+        if client is None or number is None or number in SERVED or request.scope["path"] in _FOR_ANY_RELEASE:
+            return None
+        is_newer = number > WIRE_VERSION
+        if is_newer and self.accepts_newer:
+            return None
+        served = " and ".join(map(release_name, SERVED))
+        return Refusal(
+            WRONG_VERSION,
+            f"the server runs lakeshore {__version__} and accepts only {served}, but this is lakeshore "
+            f"{client[1]}, so upgrade {'the server' if is_newer else 'it'} with `{UPGRADE}`.",
+        )
 
     def _names_this_server(self, header: str) -> bool:
         match = _HOST.fullmatch(header)

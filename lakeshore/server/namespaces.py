@@ -42,12 +42,14 @@ from lakeshore.planes.store.affinity import Affinity
 from lakeshore.planes.store.engine import CLOSED, RESERVED, Row, Transaction
 from lakeshore.planes.store.holders import QueueHolders
 from lakeshore.planes.store.inventories import Inventories
+from lakeshore.planes.store.job_versions import JobVersions
 from lakeshore.planes.store.jobs import Store
 from lakeshore.planes.store.lists import ALL
 from lakeshore.planes.store.personal_workers import PersonalWorkers
 from lakeshore.planes.store.sentinels import BATCHED
 from lakeshore.server.cache import QueryCache
 from lakeshore.states import TERMINAL
+from lakeshore.wire.versions import WIRE_VERSION
 
 T = TypeVar("T")
 _REPEATS: Final = 500
@@ -72,7 +74,7 @@ Frames = list[tuple[int, bytes]]
 
 @dataclass(frozen=True, slots=True)
 class Presence:
-    """A worker's details for the list of workers, and whether it supports checkpoints and content.
+    """A worker's details for the list of workers, and what it supports: checkpoints, and jobs up to `wire`.
 
     A worker that `is_described` includes its `inventory` only in some of its requests.
     """
@@ -81,7 +83,7 @@ class Presence:
     pid: int = 0
     version: str = ""
     resumes: bool = True
-    reads_content: bool = True
+    wire: int = WIRE_VERSION
     is_described: bool = False
     inventory: Inventory | None = None
 
@@ -198,25 +200,22 @@ class NamespaceStore(Store):
     def _is_described(self, worker_id: str) -> bool:
         return super()._is_described(worker_id) if self._presence is None else self._presence.is_described
 
-    def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:
-        return self._reads_all(tx, params) and self._engine._takes_first(tx, params, n)
+    @cached_property
+    def _job_versions(self) -> JobVersions:
+        return self._engine._job_versions
 
-    def _reads_all(self, tx: Transaction, params: dict[str, Any]) -> bool:
-        is_recent = self._presence is None or self._presence.reads_content or self._member is not None
-        return is_recent or not tx.rows("has_content", params)
+    def _newest_taken(self, queue: str) -> int | None:
+        if self._presence is not None and self._presence.wire < WIRE_VERSION:
+            return self._presence.wire
+        return super()._newest_taken(queue)
+
+    def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:
+        return self._engine._takes_first(tx, params, n)
 
     def _chosen(
         self, tx: Transaction, params: dict[str, Any], seq: int | None, *, lapsed: bool = False
     ) -> int | None:
-        """Apply the engine's choice, and make a worker of an earlier release skip jobs that have content."""
-        seq = self._engine._chosen(tx, params, seq, lapsed=lapsed)
-        if seq is None or self._reads_all(tx, params) or not tx.rows("needs_content", {"seq": seq}):
-            return seq
-        while heads := [head for head in tx.rows("plain_heads", params) if head.is_lapsed or not lapsed]:
-            first = int(max(heads, key=lambda head: (head.priority, -head.seq)).seq)
-            if tx.rows("lock_claimable", {**params, "seq": first}):
-                return first
-        return None
+        return self._engine._chosen(tx, params, seq, lapsed=lapsed)
 
     def _note_presence(self, tx: Transaction, worker_id: str, queue: str) -> None:
         if self._presence is None:

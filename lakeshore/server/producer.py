@@ -30,7 +30,7 @@ from lakeshore.planes.contract import (
     invocation_of,
 )
 from lakeshore.planes.limits import LEAST_RATE, Limits, NameLimits
-from lakeshore.planes.protocol import FINISHED, FRAMES, HEADER, KEEPALIVE, ROWS, VERSION
+from lakeshore.planes.protocol import FINISHED, FRAMES, KEEPALIVE, ROWS
 from lakeshore.planes.schedules import MISSED, Schedule
 from lakeshore.planes.search import Search
 from lakeshore.server import access, legacy, redaction
@@ -54,7 +54,7 @@ from lakeshore.server.fields import (
     text,
     whole,
 )
-from lakeshore.server.http import JSON, Refusal, existing, in_json
+from lakeshore.server.http import JSON, PROTOCOL, Refusal, existing, in_json
 from lakeshore.server.namespaces import Frames, NamespaceStore
 from lakeshore.server.openapi import BYTES, content_of
 from lakeshore.server.schedules import CallerSchedules
@@ -632,7 +632,7 @@ class JournalStream(Response):
                 (b"content-type", (ROWS if self._as_rows else FRAMES).encode()),
                 (b"cache-control", b"no-store"),
                 (b"x-accel-buffering", b"no"),  # keeps nginx from buffering the stream
-                (HEADER.lower().encode(), VERSION.encode()),
+                *((name.lower().encode(), value.encode()) for name, value in PROTOCOL.items()),
             ]
             if self._first[1]:
                 headers.append((FINISHED.lower().encode(), b"1"))

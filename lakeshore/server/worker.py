@@ -78,8 +78,7 @@ _WORKER: Final = nested(
             "Whether the worker resumes jobs from checkpoints instead of restarting them.", default=False
         ),
         wire=whole(
-            "The newest wire format version that the worker can read. A worker with version 1 receives "
-            "no jobs that use large data (content).",
+            "The highest version of the envelopes that the worker runs. It receives no other jobs.",
             default=1,
         ),
         described=flag("Whether the worker reports an inventory, in this request or another.", default=False),
@@ -235,7 +234,7 @@ class WorkerRoutes(Routes):
                 return plane.seconds_until_due(spec.queue) <= 0
 
             # A worker that might skip the job must not be the only one that is woken.
-            takes_all = presence.reads_content and not plane.may_skip(spec.queue, worker)
+            takes_all = not plane.may_skip(spec.queue, worker)
             registration = context.waiters.register(topic, is_due, one=takes_all)
             async with context.listening(call, registration) as (waiter, gone):
                 while not (gone.done() or context.draining):
@@ -451,7 +450,7 @@ def _presence(call: Call) -> Presence:
     if worker["inventory"] is not None:
         with contextlib.suppress(ValueError):  # the worker can run jobs without one
             inventory = Inventory.from_data(worker["inventory"])
-    version, reads_content = worker["version"][:40], worker["wire"] > 1
+    version = worker["version"][:40]
     return Presence(
-        host[:255], pid, version, worker["resumes"], reads_content, worker["described"], inventory
+        host[:255], pid, version, worker["resumes"], worker["wire"], worker["described"], inventory
     )

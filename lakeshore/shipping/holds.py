@@ -157,20 +157,16 @@ class _Holds:
     def _add_tags(self, ids: list[str]) -> list[str]:
         tags = [UNFETCHED_TAG, _own_tag()]
         held = {row["id"] for row in self._plane.invocations(tags=tags, limit=_MOST_LISTED)}
-        added = []
         warnings = []
         for id in sorted(set(ids) - held):
             try:
                 capabilities(self._plane).tag(id, add=tags)
-                added.append(id)
             except PlaneUnavailable:
                 raise
             except UnknownInvocation:  # a use of the placeholder explains this
                 pass
             except DispatchError as error:
                 warnings.append(_warning([id], str(error)))
-        if added and not capabilities(self._plane).delete(added[:1], dry_run=True).refused:
-            warnings.append(_warning(added, "it has an older version of lakeshore"))
         return warnings
 
 

@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from lakeshore.errors import CodecError
 from lakeshore.wire.codecs import LargeResult, Pickled, ResultOf, Stored, fetch_result, results_in
-from lakeshore.wire.envelope import WIRE_VERSION, Envelope
+from lakeshore.wire.envelope import Envelope
 from lakeshore.wire.frames import (
     CHUNK_SIZE,
     Assembler,
@@ -42,6 +42,7 @@ from lakeshore.wire.frames import (
 )
 from lakeshore.wire.registry import Codec, register
 from lakeshore.wire.values import MAX_DEPTH, pack, pack_apart, unpack, unpack_apart
+from lakeshore.wire.versions import WIRE_VERSION
 
 __all__ = [
     "CHUNK_SIZE",

@@ -54,6 +54,7 @@ from typing import Any
 from msgpack import Packer, unpackb
 
 from lakeshore.base import hooks
+from lakeshore.base.install import install_command
 from lakeshore.errors import UnpackError
 from lakeshore.wire import paths
 from lakeshore.wire.id_completion import complete_id
@@ -313,10 +314,14 @@ class Pickled:
         try:
             return load_pickle(self.data, [bytearray(view) if copy else view for view in self.buffers])
         except Exception as error:
+            advice = (
+                "Install the packages that this value needs, with the same versions as on the worker. "
+                "`lakeshore doctor` lists the versions that differ."
+            )
+            if isinstance(error, (ImportError, AttributeError)) and re.search(r"'lakeshore[.']", str(error)):
+                advice = f"A newer lakeshore has stored it, so upgrade: {install_command(upgrade=True)}"
             raise UnpackError(
-                f"cannot load the pickled {self.type} ({type(error).__name__}: {error}). Install the "
-                "packages that this value needs, with the same versions as on the worker. `lakeshore "
-                "doctor` lists the versions that differ."
+                f"cannot load the pickled {self.type} ({type(error).__name__}: {error}). {advice}"
             ) from error
 
     def __repr__(self) -> str:

@@ -6,12 +6,13 @@ import io
 import itertools
 import operator
 import os
+import re
 import reprlib
 import struct
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from msgpack import ExtType, Unpacker
+from msgpack import ExtType, Unpacker, unpackb
 
 from lakeshore.base.install import install_command
 from lakeshore.errors import PackError, UnpackError
@@ -20,11 +21,14 @@ from lakeshore.wire.content import Linked, check_name, link
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.large import LARGE, Packed, oversize, take_args
 from lakeshore.wire.values import decode_plain, load_small, pack
+from lakeshore.wire.versions import WIRE_VERSION, is_plain_call, release_name
 
-WIRE_VERSION = 2
-"""The newest supported version. Only envelopes that refer to content use it; all others use version 1."""
-_WITH_CONTENT = b"\xa1v\x02\xa7content"
-"""The bytes that follow the first byte of a version 2 envelope."""
+ACCEPTS = 4
+"""The `Envelope.accepts` of lakeshore's own jobs. Workers of 0.6 need this number for a plain call."""
+_START = re.compile(
+    rb".\xa1v(?:\x02|(?P<release>[\x03-\x7f]|\xcc.|\xcd..)\xa7accepts.)\xa7content", re.DOTALL
+)
+"""The first bytes of an envelope whose version is above 1. The names of its content follow."""
 
 
 class NewerFormat(UnpackError):
@@ -53,12 +57,11 @@ class Envelope:
     parent : str or None
         The id of the job that submitted this job.
     v : int
-        The wire version.
+        The wire version. A plain call is stored with version 1. See `lakeshore.wire.versions`.
     content : tuple of str
         The names of the content that the function and the arguments need.
     accepts : int
-        What the submitter can read. From 2, the job's result and yielded values may refer to content. See
-        `lakeshore.wire.readers` for later numbers.
+        It is 1 if the submitter is dreamlake-lakeshore, for which the job's values must not refer to content.
     """
 
     id: str
@@ -92,10 +95,13 @@ class Envelope:
             return replace(self, args=bytes(self.args), kwargs=bytes(self.kwargs)).to_bytes(limit=limit)
         if tuple(map(type, fields)) not in _SOUND:
             raise PackError(f"cannot pack job {self.id!r}: {_fault(table)}")
-        if self.accepts > 1:  # must precede the options, which are searched for from the end
-            table = {"v": self.v, "accepts": self.accepts, **table}
-        if self.content:
-            table = {"v": 2, "content": list(self.content), **table} | {"v": 2}
+        # The other fields must precede the options, which are searched for from the end.
+        if self.v > 2 and not self._is_plain():
+            table = {"v": self.v, "accepts": self.accepts, "content": list(self.content), **table}
+        elif self.content:
+            table = {"v": 2, "content": list(self.content), "accepts": self.accepts, **table} | {"v": 2}
+        elif self.accepts > 1:
+            table = {"v": 1, "accepts": self.accepts, **table} | {"v": 1}
         data = _packed(table) if len(self.args) < LARGE else _packed_around(table)
         if data is None:
             pack(table, at="envelope")  # raises an error that names the path and the reason
@@ -106,6 +112,13 @@ class Envelope:
         if limit is not None and len(data) > limit:
             raise oversize(f"job {self.id!r}", len(data), limit)
         return data
+
+    def _is_plain(self) -> bool:
+        """Return whether this is a plain call that lakeshore has packed."""
+        if self.accepts != ACCEPTS or self.content:
+            return False
+        args = b"".join(self.args.whole()) if type(self.args) is Packed else self.args
+        return is_plain_call(self.fn, self.cfg, args, self.kwargs)
 
     @classmethod
     def from_bytes(cls, data: bytes, *, copy: bool = True) -> Envelope:
@@ -137,8 +150,8 @@ class Envelope:
             )
         if version > WIRE_VERSION:
             raise NewerFormat(
-                f"the job was stored in format version {version}, but the installed lakeshore supports only "
-                f"versions up to {WIRE_VERSION}. Upgrade lakeshore: {install_command(upgrade=True)}"
+                f"the job was submitted by lakeshore {release_name(version)}, but this is version "
+                f"{release_name(WIRE_VERSION)}. Upgrade lakeshore: {install_command(upgrade=True)}"
             )
         fields = tuple(map(table.get, _TYPES))
         if tuple(map(type, fields)) not in _SOUND:
@@ -217,13 +230,22 @@ def _names(names: object) -> tuple[str, ...]:
         raise UnpackError(f"the job's stored data is damaged: {error}") from None
 
 
+def version_in(data: bytes) -> int:
+    """Return the version of an envelope, given at least its first 32 bytes. That of a plain payload is 1."""
+    start = _START.match(data)
+    if start is None:
+        return 1
+    return 2 if start["release"] is None else int(unpackb(start["release"]))
+
+
 def content_in(data: bytes) -> tuple[str, ...]:
     """Return the names of the content that an envelope needs, without parsing the rest of the envelope."""
-    if not data.startswith(_WITH_CONTENT, 1):
+    start = _START.match(data)
+    if start is None:
         return ()
     reader = Unpacker(io.BytesIO(data), max_array_len=len(data))
     try:
-        reader.read_bytes(1 + len(_WITH_CONTENT))
+        reader.read_bytes(start.end())
         return _names(reader.unpack())
     except Exception:  # noqa: BLE001 - a plain payload may have the same prefix
         return ()

@@ -1,7 +1,6 @@
 """How an envelope says that its function runs in several processes.
 
-A worker ignores an option that it does not know, and would run the function once. So the function also gets a
-``kind`` of its own, which makes a worker of an earlier release fail the job and ask for an upgrade.
+The function gets a ``kind`` of its own, and `rank_kind` says how each rank loads it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """How an envelope says that its call continues from snapshots.
 
-A worker ignores an option that it does not know, and would lose the job's work in a crash. So the function
-also gets a ``kind`` of its own, which makes a worker of an earlier release fail the job and ask for an
-upgrade.
+The function gets a ``kind`` of its own, and `Resume` says how to load it.
 """
 
 from __future__ import annotations

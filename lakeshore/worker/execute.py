@@ -34,7 +34,7 @@ from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
 from lakeshore.functions.project import withheld
 from lakeshore.planes.contract import Claimed
-from lakeshore.wire import readers, resumable
+from lakeshore.wire import resumable
 from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
@@ -155,8 +155,6 @@ class _Run:
         patches.renew()
         output.current.set(self._state.sink)
         interrupts.current.set(self._state.cancel)
-        if self._state.envelope.accepts < readers.VARIABLES:
-            readers.loads_variables.set(False)
         process = self._state.sink.process
         try:
             outcome = Folders(self._state, self._uploads, self._call).call_inside()

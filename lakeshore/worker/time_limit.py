@@ -18,7 +18,7 @@ from lakeshore.errors import DispatchError
 from lakeshore.planes.contract import Claimed, Plane
 
 SIGNAL_NAME: Final = "SIGALRM"
-"""The signal that announces the limit. It kills a worker of an earlier release, which counts as a loss."""
+"""The signal that announces the limit."""
 _FILE: Final = "time-limit"
 _EARLY_SHARE: Final = 0.1
 _EARLY_SECONDS: Final = 10.0

@@ -69,7 +69,7 @@ def make(name: str) -> Path:
         (packages / "google" / "colab").mkdir(parents=True)
         (packages / "google" / "colab" / "__init__.py").touch()
         (packages / "colab.pth").write_text("import google.colab\n")
-    subprocess.run([*install, "-e", f"{ROOT}[server]", *NEEDS, *ROWS[name]], check=True)
+    subprocess.run([*install, "-e", str(ROOT), *NEEDS, *ROWS[name]], check=True)
     return python
 
 

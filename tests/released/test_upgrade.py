@@ -202,23 +202,22 @@ def test_saved_and_running_kernels_keep_their_variables(laptop, notebook, folder
     (folder / "go").touch()
     assert running.wait(cell).status == "ok"
     in_shell = ("lakeshore", "kernel", "run", running.path, "-c", VERSION)
-    assert laptop.run(*in_shell) == f"{OLD}\n"  # through the old relay, and then through a new one
+    assert laptop.run(*in_shell) == f"{OLD}\n"  # through the old relay
     running.close()
-    assert laptop.run(*in_shell) == f"{OLD}\n"
     running = notebook("running.ipynb")
-    assert running.ok(VERSION) == OLD
-    # The old process loads the support for these libraries from the new files.
+    asked = running.run(VERSION)
+    assert asked.status == "ok" and OLD in asked.text and "`%lakeshore kernel stop`" in asked.text
     seen = running.run("import numpy, sqlite3\nweights, db = numpy.arange(4), sqlite3.connect(':memory:')")
     running.wait_until_saved()
     assert (seen.text, running.survey().missing) == ("", {})
-    running.kill()  # the old keeper starts the new code
+    stop(running)
     assert (running.ok(CHECK), running.ok(VERSION)) == (CHECKED, NEW)
     assert running.ok("int(weights.sum()), db.execute('select 1').fetchall()") == "(6, [(1,)])"
 
 
-def test_running_workers_finish_their_jobs_and_run_new_ones(laptop, kernel, folder):
+def test_running_workers_finish_their_jobs_and_leave_new_ones(laptop, kernel, folder):
     old = kernel()
-    old.ok("%lakeshore worker start busy --detach", "%lakeshore worker start idle --detach")
+    old.ok("%lakeshore worker start busy --detach")
     old.ok("%lakeshore worker start used --detach")
     old.ok(
         "import lakeshore\nq = lakeshore.SyncQueue('used')\nq.result(q.submit(lakeshore.thunk(lambda: 1)))"
@@ -232,12 +231,12 @@ def test_running_workers_finish_their_jobs_and_run_new_ones(laptop, kernel, fold
     old.close()
     new = kernel()
     new.ok("import lakeshore", VARIABLES)
-    # An idle worker has started the process for its next job before the upgrade.
-    for queue, version in (("", NEW), ("idle", OLD)):
-        cell = f"%%lakeshore run {queue}\nversion, lr, n = {VERSION}, config.lr, next(ids)"
-        assert new.ok(cell, "version, lr") == f"({version}, 0.25)"
-    job = "lakeshore.thunk(lambda: (next(ids), config))"
-    assert new.ok(f"q = lakeshore.SyncQueue('used')\nq.result(q.submit({job}))") == "(7, Config(lr=0.25))"
+    cell = f"%%lakeshore run\nversion, lr, n = {VERSION}, config.lr, next(ids)"
+    assert new.ok(cell, "version, lr") == f"({NEW}, 0.25)"  # an automatic worker is replaced
+    new.ok("q = lakeshore.SyncQueue('used')\njob = q.submit(lakeshore.thunk(lambda: (next(ids), config)))")
+    wait_until(lambda: "upgrade lakeshore" in new.ok("str(q.why(job))"))
+    new.ok("%lakeshore worker stop used", "%lakeshore worker start used --detach")
+    assert new.ok("q.result(job, timeout=120)") == "(6, Config(lr=0.25))"
     (folder / "go").touch()
     assert new.ok(f"[lakeshore.SyncQueue('busy').result(id) for id in {ids}]") == RESULTS
     assert (folder / "attempts").read_text() == "."
@@ -343,50 +342,3 @@ def test_a_prepared_host_gets_the_new_code_and_keeps_its_work(lab, laptop, noteb
     running.close()
     running = notebook(kernel="lakeshore-gpubox")
     assert (running.ok(CHECK), running.ok(f"finished and {VERSION}")) == (CHECKED, NEW)
-
-
-IMPORT_OVER_THE_RELEASE = """
-import ast, importlib, pathlib, sys
-old, new, *roots = sys.argv[1:]
-sys.path.insert(0, old)
-for root in roots:
-    importlib.import_module(f"lakeshore.{root}")
-late = {("lakeshore.cells.job",)} if "worker.child" in roots else set()
-for name, module in list(sys.modules.items()):
-    if name.partition(".")[0] == "lakeshore":
-        for node in ast.walk(ast.parse(pathlib.Path(module.__file__).read_text("utf-8"))):
-            for inner in ast.walk(node) if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)) else ():
-                if isinstance(inner, ast.ImportFrom) and inner.module.startswith("lakeshore"):
-                    late.add((inner.module, *(alias.name for alias in inner.names)))
-        if hasattr(module, "__path__"):
-            module.__path__[:] = [path.replace(old, new) for path in module.__path__]
-if "lakeshore.cells.parcel" in sys.modules:
-    for path in pathlib.Path(new).glob("lakeshore/integrations/**/[!_]*.py"):
-        late.add((".".join(path.relative_to(new).with_suffix("").parts),))
-for name, *attributes in sorted(late):
-    try:
-        exec(f"from {name} import {', '.join(attributes)}" if attributes else f"import {name}", {})
-    except Exception as error:
-        if not isinstance(error, ImportError) or "lakeshore" in str(error):
-            print(name, repr(error))
-"""
-
-
-@pytest.mark.parametrize(
-    "roots",
-    [
-        "worker.child",
-        "worker.child cells.job",
-        "daemon worker.loop worker.children.process",
-        "kernel.host.job worker.child",
-        "kernel.process.main kernel.process.kernel",
-        "kernel.client.main",
-    ],
-)
-def test_a_running_process_of_the_release_can_import_the_rest_from_the_new_files(roots, previous):
-    """A job that pickles its result after an upgrade only then imports the module for that.
-
-    If this fails, move the new name out of the module that the process has loaded, into a new module.
-    """
-    command = [sys.executable, "-P", "-c", IMPORT_OVER_THE_RELEASE, previous, ROOT, *roots.split()]
-    assert subprocess.check_output(command, text=True) == ""

@@ -1,15 +1,10 @@
 """Only a job's owner or an admin can interrupt it, or read the variables of its frames."""
 
-import contextlib
-
 import pytest
-from released.releases import RELEASES, unpacked
 from support.debugger import debug
-from support.team import Lab
 from support.waiting import wait_until
 
-from lakeshore import DispatchError, InvocationFailed, NotSupported, thunk
-from lakeshore.operations import post_mortems
+from lakeshore import DispatchError
 from lakeshore.operations.frames import frames_so_far
 from lakeshore.planes.contract import SIBLINGS
 
@@ -56,33 +51,3 @@ def test_a_member_interrupts_and_debugs_only_their_own_jobs(lab):
         for name in ("bob", "service"):
             with pytest.raises(DispatchError):
                 lab.plane(name).post_mortem(each)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("older", ["worker", "server"])
-def test_an_older_worker_or_server_gets_one_sentence(tmp_path, home, monkeypatch, older):
-    def wait_and_fail(folder):
-        import time
-
-        total = 2468
-        (folder / "started").touch()
-        while not (folder / "go").exists():
-            time.sleep(0.01)
-        raise ValueError(total)
-
-    (tmp_path / "release").mkdir()
-    release = {"PYTHONPATH": str(unpacked(RELEASES[-1].commit, tmp_path / "release", "lakeshore"))}
-    with contextlib.closing(Lab(tmp_path, monkeypatch)) as lab:
-        lab.serve(env=release if older == "server" else None)
-        start = ("worker", "start", "--queue", "gpu", "--allow-pickled", "--grace", "1")
-        lab.start("service", *start, env=release if older == "worker" else {"LAKESHORE_HOME": str(home)})
-        q = lab.queue("admin")
-        job = q.submit(thunk(wait_and_fail, tmp_path).with_options(retries=0))
-        wait_until((tmp_path / "started").exists)
-        with pytest.raises(NotSupported, match="too old for interrupts"):
-            q.interrupt(job)
-        (tmp_path / "go").touch()
-        with pytest.raises(InvocationFailed, match="2468"):
-            q.result(job, 60)
-        found = post_mortems.read(q.plane, q.status(job))
-        assert (found is not None) == (older == "server")  # from the worker's LAKESHORE_HOME

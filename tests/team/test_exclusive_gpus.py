@@ -9,9 +9,7 @@ import time
 
 import psutil
 import pytest
-from released.releases import unpacked
 from support.gpu_jobs import PATIENCE, Jobs, check_idle_gpu_goes_first
-from support.team import Lab
 from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, thunk
@@ -261,22 +259,3 @@ def test_the_job_of_a_worker_without_the_option_is_shown_on_its_gpu(lab, jobs):
     assert [(gpu.index, gpu.name, gpu.jobs) for gpu in gpu_states(jobs.plane)] == [
         ("2", "NVIDIA RTX A6000", (job,))
     ]
-
-
-@pytest.mark.long
-def test_an_older_server_refuses_fair_turns_but_serves_exclusive_workers(tmp_path, home, monkeypatch):
-    with contextlib.closing(Lab(tmp_path, monkeypatch)) as lab:
-        old = {
-            "PYTHONPATH": str(unpacked("29303f6c", lab.home("old"))),
-            "LAKESHORE_HOME": str(lab.home("store")),
-        }
-        lab.start("server", "serve", "--no-auth", "--port", str(lab.port), env=old)
-        wait_until(lab._listens, PATIENCE)
-        words = ["worker", "start", "gpu", "--gpus", "0,1", "--exclusive", "--allow-pickled"]
-        refused = lab.shell("service", *words, "--fair")
-        assert refused.returncode == 2
-        (line,) = refused.stderr.splitlines()
-        assert "fair" in line
-        lab.start("service", *words)
-        jobs = Jobs(lab)
-        assert jobs.gpus_of(jobs.submit("large", ranks=2)) == "01"

@@ -6,7 +6,6 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from released.releases import unpacked
 from support.closed_lab import closed_lab, needs_setpriv
 
 from lakeshore import Dispatch, run, thunk
@@ -128,26 +127,3 @@ def test_a_backup_has_the_files_and_doctor_finds_missing_ones(tmp_path, monkeypa
         assert queue.fetch(job, "model.pt").read_text() == "model"
         assert queue.fetch(job, "empty").read_text() == ""
         assert files_finding("server")["state"] == "ok"
-
-
-@pytest.mark.long
-def test_earlier_servers_and_the_placeholders_of_earlier_clients(tmp_path, lab):
-    release = {"PYTHONPATH": str(unpacked("6808327e", lab.home("release"), "lakeshore"))}
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(lab, "env", lambda name, env=lab.env: env(name) | release)
-        old = lab.notebook("b")
-    job = train(old, lab.enter(old, "earlier client"))
-    assert lab.plane("b").get(job)["tags"] == []
-    lab.notebook("b")
-    assert survives(lab, job)
-    assert old.literal(READ) == N_BYTES
-
-    with closed_lab(tmp_path, release) as earlier:
-        kernel = earlier.notebook("a")
-        earlier.enter(kernel, "earlier server")
-        assert "older version" in kernel.run(TRAIN).text
-        assert earlier.shell("admin", "prune", "--older-than", "0s").stdout.startswith("0 jobs deleted")
-        assert "with 1 stored file" in earlier.shell("server", "backup", str(tmp_path / "backup")).stdout
-        assert earlier.start("server", "ls", "--plane", str(tmp_path / "backup"), env=release).wait() == 0
-        assert kernel.literal(READ) == N_BYTES
-        assert earlier.shell("admin", "prune", "--older-than", "0s").stdout.startswith("1 job deleted")

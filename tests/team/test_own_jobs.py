@@ -1,13 +1,9 @@
 """Names, keys, reuse and bulk commands apply to a member's own jobs, whose variables are private."""
 
 import ast
-import os
-import subprocess
-import sys
 from dataclasses import replace
 
 import pytest
-from released.releases import RELEASES, unpacked
 
 from lakeshore import DispatchError, HttpDispatch, SyncQueue, thunk
 from lakeshore.planes.contract import SIBLINGS
@@ -118,30 +114,3 @@ with joblib.parallel_config(backend="lakeshore", queue="gpu", study="grid", n_jo
     for name in ("alice", "bob"):
         assert lab.notebook(name).ok(study, study, "powers") == "[1, 2]"
         assert states_of(lab, name) == ["succeeded"] * 2
-
-
-@pytest.mark.long
-def test_a_client_of_an_earlier_release_is_harmless_to_others(lab):
-    commit = next(each.commit for each in RELEASES if each.version == "0.4.0")
-    folder = unpacked(commit, lab.home("release"), "lakeshore")
-
-    def old(*words):
-        command = [sys.executable, "-m", "lakeshore.cli", *words]
-        env = os.environ | lab.env("bob")
-        return subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False)
-
-    alice = lab.queue("alice")
-    alice.cancel(alice.submit(1))
-    job = alice.submit(thunk(pow, 2, 3))
-    alice.schedule(thunk(pow, 2, 3), "@yearly", name="nightly")
-    assert "--owner" not in old("ls", "--help").stdout
-    assert old("submit", "os:getcwd", "--queue", "gpu").returncode == 0
-    assert (
-        old("submit", "os:getcwd", "--queue", "gpu", "--cron", "@yearly", "--name", "nightly").returncode == 0
-    )
-    assert "alice" in old("show", job).stdout
-    assert "belongs to alice" in old("cancel", "--queue", "gpu", "--all", "--yes").stderr
-    assert "1 job deleted" in old("prune", "--older-than", "0s").stdout
-    assert old("schedules", "remove", "nightly").returncode == 0
-    assert states_of(lab, "alice") == ["queued", "cancelled"]
-    assert [each.owner for each in alice.schedules()] == ["alice"]

@@ -9,9 +9,7 @@ from collections import Counter
 
 import psutil
 import pytest
-from released.releases import unpacked
 from support.gpu_jobs import PATIENCE, Jobs
-from support.team import Lab
 from support.waiting import wait_until
 
 from lakeshore import thunk
@@ -168,14 +166,3 @@ def test_personal_and_shared_workers_take_turns_although_they_are_killed(lab, se
         assert (
             max(counts[name] for name in owners) - min(counts[name] for name in owners) <= 2 + n_each // 4
         ), order
-
-
-@pytest.mark.long
-def test_a_server_of_the_last_release_is_named_as_the_obstacle(tmp_path, home, monkeypatch):
-    with contextlib.closing(Lab(tmp_path, monkeypatch)) as lab:
-        lab.serve(env={"PYTHONPATH": str(unpacked("6808327e", lab.home("release"), "lakeshore"))})
-        for detach in ([], ["--detach"]):
-            refused = lab.shell("alice", "worker", "start", "gpu", *detach)
-            assert refused.returncode and "upgrade" in refused.stderr
-        q = lab.queue("alice")
-        assert "Ask an admin" in q.why(q.submit(1)).text

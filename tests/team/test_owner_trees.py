@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from released.releases import unpacked
 from support.lab_machine import needs_sshd
 from support.team import CLI, Lab
 from support.waiting import wait_until
@@ -311,27 +310,6 @@ wait_for(str(3 - n))
 assert Path(f"{3 - n}.out").exists()"""
     member.kernel.ok(f"{RUN} --grid n=[1,2] --share-files\n{cell}\nprint(f'val_loss={{n}}')")
     assert member.kernel.literal("%lakeshore load --allow-pickled", "n") == 1
-
-
-@pytest.mark.long
-def test_jobs_of_the_previous_release_keep_their_files(member, tmp_path_factory):
-    release = unpacked("6808327e", tmp_path_factory.mktemp("release"), "lakeshore")
-    old = start_worker(member.lab, "old", {"PYTHONPATH": str(release)})
-    (member.project / "config.txt").write_text("old")
-    code = """def g():
-    if not Path("last.ckpt").exists():
-        Path("last.ckpt").write_text(os.getcwd())
-        hold("a")
-    return read("config.txt"), read("last.ckpt") == os.getcwd()
-job = g()"""
-    job = member.start("a", code, "--retries 1", queue="old")
-    (member.project / "config.txt").write_text("new")
-    assert member.call("read('config.txt')") == "new"
-    old.terminate()
-    old.wait()
-    start_worker(member.lab, "old")
-    assert tuple(member.result(job)) == ("old", True)
-    assert list(member.files(job)) == ["last.ckpt"]
 
 
 def test_a_cell_resumes_in_its_own_tree(member):

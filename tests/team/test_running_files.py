@@ -4,7 +4,6 @@ import textwrap
 
 import psutil
 import pytest
-from released.releases import unpacked
 from support.closed_lab import closed_lab, needs_setpriv
 from support.waiting import wait_until
 
@@ -196,21 +195,3 @@ def test_an_interrupt_leaves_the_job_alone_and_a_silent_worker_is_named(lab, ker
             process.resume()
     kernel.ok("%lakeshore fetch job")
     assert (project / "last.ckpt").read_text() == "first epoch"
-
-
-@pytest.mark.long
-def test_an_earlier_server_suffices_but_an_earlier_worker_does_not(tmp_path, tmp_path_factory):
-    release = {"PYTHONPATH": str(unpacked("6808327e", tmp_path_factory.mktemp("release"), "lakeshore"))}
-    with closed_lab(tmp_path, release) as lab:
-        kernel = lab.notebook("a")
-        project = lab.enter(kernel, "new")
-        start(kernel, EPOCHS)
-        kernel.ok("%lakeshore fetch job")
-        assert (project / "last.ckpt").read_text() == "first epoch"
-
-        lab.worker("old", release)
-        project = lab.enter(kernel, "old")
-        start(kernel, EPOCHS, "old")
-        assert "older version" in str(kernel.run("%lakeshore fetch job"))
-        kernel.ok("signal('go on')", "%lakeshore fetch job --wait")
-        assert (project / "last.ckpt").read_text() == "last epoch"

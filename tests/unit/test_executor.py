@@ -214,7 +214,7 @@ def test_it_works_through_a_control_plane() -> None:
             assert isinstance(executor.submit(refuse_three, 3).exception(60), Refused)
 
 
-def test_it_works_with_an_older_control_plane() -> None:
+def test_it_works_with_a_legacy_control_plane() -> None:
     with LegacyServer() as server, contextlib.closing(HttpDispatch(server.url, token=TOKEN)) as plane:
         future = Executor("gpu", dispatch=plane).submit(pow, 2, 3)
         server.done(future.id, 8)

@@ -9,16 +9,12 @@ from lakeshore.cells.pickling.reductions import NEW_OBJECT, REPEATABLE_SETTERS, 
 from lakeshore.cells.rebuild import set_dict
 from lakeshore.functions.attributes import can_add
 from lakeshore.integrations.rdkit.binaries import CLASSES, has_own_pickle, native_base, whole_binary
-from lakeshore.wire import readers
 
 
 def _reduce_for_update(obj: Any, pickler: Pickler) -> Reduction | None:
     kind = type(obj)
     if id(obj) not in pickler.table.numbers:
         return None
-    if not readers.loads_variables.get():
-        # An earlier release has sent no properties, so a newly computed one must not replace the original.
-        return tuple(obj.__reduce_ex__(5))
     if type(kind).__module__ != "Boost.Python" or has_own_pickle(kind):
         return None
     attributes = {name: value for name, value in vars(obj).items() if pickler.can_send(value)}

@@ -17,10 +17,10 @@ from typing import Any
 import msgpack
 import torch
 
-from lakeshore.wire import readers
 from lakeshore.wire.codecs import Refused, fields, plain_packb
 from lakeshore.wire.large import LARGE, Fields, Parts, with_raw
 from lakeshore.wire.owned import Pending
+from lakeshore.wire.versions import is_for_legacy_client
 
 _NAMES = (
     *("bool", "uint8", "uint16", "uint32", "uint64", "int8", "int16", "int32", "int64"),
@@ -64,7 +64,7 @@ def encode_tensor(value: torch.Tensor) -> bytes | Parts:
     dense = value.detach().cpu().resolve_conj().resolve_neg()
     attributes = _attributes(value)
     has_details = value.requires_grad or attributes or not dense.is_contiguous()
-    if has_details and readers.accepts.get() >= readers.TENSOR_DETAILS:
+    if has_details and not is_for_legacy_client.get():
         if _span(dense.shape, dense.stride()) > dense.numel():  # the gaps of a slice are not sent
             dense = dense.clone()
         head.append(plain_packb([list(dense.stride()), value.requires_grad, attributes]))

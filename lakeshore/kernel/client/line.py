@@ -38,6 +38,8 @@ from lakeshore.kernel.packets import (
     receive,
     send,
 )
+from lakeshore.version import __version__
+from lakeshore.wire.versions import WIRE_VERSION, release_number
 
 UNREACHABLE: Final = "KernelUnreachable"
 _PATIENCE_SECONDS: Final = 30.0
@@ -78,6 +80,7 @@ class Line:
         self._unconfirmed: dict[int, Request] = {}
         self.cursor: int | None = None if record.job else 0
         self._n_silent_pings = 0
+        self._has_named_release = False
         self._has_new_cell = asyncio.Event()
         self._answering: set[asyncio.Task[None]] = set()
         self._answered_at = -math.inf
@@ -290,6 +293,21 @@ class Line:
             await self.front.send_slowly(message)
         else:
             self.front.send(message)
+        if message.kind == "execute_input":
+            self._name_other_release()
+
+    def _name_other_release(self) -> None:
+        """Ask for a restart. Cells still run, so that the user can keep what a save would leave out."""
+        if self.status is None or not self.has_keeper or self._has_named_release:
+            return
+        number = release_number(self.status.version) or 0
+        if number != WIRE_VERSION:
+            reopen = ", and restart Jupyter" if number > WIRE_VERSION else ""
+            self._has_named_release = self.front.say(
+                f"lakeshore: this kernel runs lakeshore {self.status.version or '0.6 or earlier'}, but its "
+                f"notebook is connected with {__version__}. Run `%lakeshore kernel stop`{reopen}. The next "
+                "cell starts the kernel again, with your variables."
+            )
 
     def _take_status(self, status: Status) -> None:
         self.status = status
@@ -298,8 +316,6 @@ class Line:
             serial: each for serial, each in self._unconfirmed.items() if serial > status.received
         }
         self.changed.set()
-        while self._recalls and status.saving is None:
-            self._take_recalled(Recalled([]))
         if status.open is not None:
             known = set(status.open)
             for id, exchange in list(self.front.waiting.items()):

@@ -16,7 +16,7 @@ from lakeshore.kernel.host.address import Streams
 from lakeshore.kernel.host.ports import carry, dial_keeper
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.kernel.messages import Message
-from lakeshore.kernel.packets import Dial, Ping, receive, send
+from lakeshore.kernel.packets import Dial, receive, send
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.planes.ssh.shared_login import call_hub
 
@@ -102,7 +102,6 @@ class Ports:
         with contextlib.closing(client[1]), contextlib.suppress(OSError):
             reader, writer = await self._dial_keeper()
             send(writer, Dial(port))
-            send(writer, Ping())  # the keeper of an earlier release then hangs up instead of waiting
             await carry(*client, receive(reader), writer)
 
     async def _dial_keeper(self) -> Streams:

@@ -86,7 +86,7 @@ class KernelRecord:
 
     @property
     def ran_at(self) -> float:
-        """When it last got a cell. Earlier releases would fail to read a record with a field for this."""
+        """When it last got a cell. It is the time of the lock file, so a cell need not rewrite the record."""
         return modified_at(self._path.with_suffix(".lock"), default=0.0)
 
     def note_run(self) -> None:

@@ -18,7 +18,7 @@ from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.records import KernelRecord
-from lakeshore.kernel.client.sites import Host, Site, site_of
+from lakeshore.kernel.client.sites import Site, site_of
 from lakeshore.kernel.host.visits import Survey
 from lakeshore.kernel.moving.hint import latest_other
 from lakeshore.kernel.moving.transfer import Transfer, endpoint_of
@@ -120,8 +120,6 @@ class Restoration:
         python = own_site.python_version()
         with site_of(spec_of(other)) as site:
             theirs = self._when_saved(site, other, show)
-            if theirs.saved_bytes is None and isinstance(site, Host):  # it has an earlier release
-                site.prepare()
             ours = self._when_saved(own_site, self.line.record, show)
             if ours.n_cells:
                 raise ValueError(_BUSY)

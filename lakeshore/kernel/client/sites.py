@@ -114,9 +114,7 @@ class Site(ABC):
             "machine": machine_id(),
             "environment": environment_id(),
         }
-        # A local worker of the previous release would reject this field.
-        fields = {name: value for name, value in asdict(options).items() if value or name != "ignores_case"}
-        call = thunk(keep_kernel, **fields).with_options(
+        call = thunk(keep_kernel, **asdict(options)).with_options(
             name=f"kernel {Path(options.notebook or options.id).name}"[:60], retries=3, transport="ref"
         )
         envelope = call.with_cfg(logging=None, shown=[wire.pack([]), wire.pack({})]).__envelope__(
@@ -226,7 +224,7 @@ class Host(Site):
 
     def provide_worker(self, queue: str) -> str:
         """Return what the agent is doing about a kernel's job."""
-        with contextlib.suppress(DispatchError):  # the agent may be new, or else of an earlier release
+        with contextlib.suppress(DispatchError):  # the agent may be new
             self._send_variables(queue.rpartition(":")[2])
         note = self.plane.worker_note(queue)
         if note.is_stuck:

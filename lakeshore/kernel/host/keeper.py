@@ -33,6 +33,7 @@ from lakeshore.kernel.saving import kept, scratch
 from lakeshore.kernel.saving.head import Save, latest
 from lakeshore.kernel.saving.history import History
 from lakeshore.kernel.senders import is_shell
+from lakeshore.version import __version__
 
 _TICK_SECONDS: Final = 0.2
 _LAST_SECONDS: Final = 2.0
@@ -310,7 +311,9 @@ class Keeper:
         n_cells = len(self._ledger.unfinished())
         failure = None if self._life is None else self._life.save_failure
         saving = recovery.saving(self._ledger, latest(self._saves), failure)
-        return Status(self._facts.received, self._journal.cursor, list(self._traffic.open), n_cells, saving)
+        return Status(
+            self._facts.received, self._journal.cursor, list(self._traffic.open), n_cells, saving, __version__
+        )
 
     def _past(self) -> Recalled:
         return Recalled(self._journal.outputs.copy(), self._ledger.unanswered(), self._live_from)

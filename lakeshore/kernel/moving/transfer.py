@@ -104,8 +104,7 @@ class Transfer:
             self.target("write", names, pieces)
             self.sent_bytes += sum(map(len, pieces))
         save = Save(*offer.save)._replace(cell=self.number)
-        files = [offer.completed] if offer.completed else []  # an earlier release has no such parameter
-        self.target("finish", save, offer.content[0], offer.origin, *files)
+        self.target("finish", save, offer.content[0], offer.origin, offer.completed)
         return True
 
     def _read_ahead(self, batches: list[list[str]]) -> Iterator[tuple[list[str], list[bytes] | None]]:

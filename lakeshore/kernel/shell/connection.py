@@ -107,7 +107,7 @@ def connect(record: KernelRecord, session: str) -> Connection:
             break
         process = provide_relay(record) or process
         link = handover.relay_link(record)
-        # The relay may be starting or leaving. One of an earlier release makes no link.
+        # The relay may be starting or leaving.
         with contextlib.suppress(OSError, ValueError), contextlib.ExitStack() as stack:
             connection = Connection(str(link) if link.exists() else record.connection, session)
             stack.callback(connection.close)

@@ -135,16 +135,13 @@ class ShellRun:
 
     def _send(self, connection: Connection) -> None:
         self._is_sent = True
-        last = next(reversed(self.cells))
         for id, cell in self.cells.items():
-            # Only a kernel of an earlier release obeys `stop_on_error`, and then aborts any queued cell.
             connection.send(
                 "execute_request",
                 {"msg_id": id, FIELD: cell.reference and cell.reference.to_text()},
                 code=cell.code,
                 silent=False,
                 allow_stdin=False,
-                stop_on_error=id != last,
             )
 
     def _catch_up(self, connection: Connection, viewer: Viewer) -> None:

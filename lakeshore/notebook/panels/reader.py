@@ -206,7 +206,7 @@ class WaitNotes:
         notes = self._turn.position(row, why, even_if_next=names_running)
         if names_running:
             notes.append(self._turn.running(row, why))
-        elif why.cause in ("allocation", "gpu", "own_workers"):
+        elif why.cause in ("allocation", "gpu", "own_workers", "old_workers"):
             notes.append(why.text)
         elif why.cause in ("paused", "limit", "rate"):
             notes.append(f"{why.text}; change this with `{why.command}`" if why.command else why.text)

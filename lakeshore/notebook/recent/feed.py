@@ -16,7 +16,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.states import State
 from lakeshore.wire.origin import Origin
 
-_OBSTACLES = ("no_worker", "own_workers", "paused", "allocation")
+_OBSTACLES = ("no_worker", "own_workers", "old_workers", "paused", "allocation")
 """The causes of `Why` that are shown as a note."""
 _WHY_SECONDS = 5.0
 """How long a cause is reused, since finding it takes several requests."""

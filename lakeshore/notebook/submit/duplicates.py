@@ -27,7 +27,7 @@ def duplicate_note(plane: Plane, queue: str, envelopes: Iterable[bytes]) -> str 
     if not identities:
         return None
     same: list[JobRow] = []
-    # An older control plane does not support this query. Other errors are reported by the submission.
+    # A legacy control plane does not support this query. Other errors are reported by the submission.
     with contextlib.suppress(DispatchError):
         rows = rows_of(plane, queue, state=("queued", "running"), limit=COMPARED, **own_jobs(plane))
         unread = dict.fromkeys(row["id"] for row in rows)

@@ -12,7 +12,6 @@ from lakeshore.planes.base.plane import (
     BasePlane,
     capabilities,
     existing_row,
-    inherit_public_methods,
     stores_content,
 )
 from lakeshore.planes.base.workers import end_each
@@ -26,7 +25,6 @@ __all__ = [
     "capabilities",
     "end_each",
     "existing_row",
-    "inherit_public_methods",
     "newest_of_each",
     "small_envelope",
     "stores_content",

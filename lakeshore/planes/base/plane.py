@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import ChainMap
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from lakeshore.errors import job_not_found
-from lakeshore.planes.base.core import CorePlane, not_supported
+from lakeshore.planes.base.core import not_supported
 from lakeshore.planes.base.journals import JournalPlane
 from lakeshore.planes.base.owners import OwnerPlane
 from lakeshore.planes.base.rules import RulePlane
@@ -174,21 +174,6 @@ class BasePlane(JournalPlane, OwnerPlane, RulePlane, SpacePlane, WorkerPlane):
 
     def _change_tags(self, inv_id: str, add: tuple[str, ...], remove: tuple[str, ...]) -> list[str]:
         raise not_supported("tag")
-
-
-def inherit_public_methods(cls: type) -> None:
-    """Give a third-party subclass of `Plane` the validating public methods of `BasePlane`.
-
-    In released versions, `Plane` itself had these methods, so a subclass may implement only `_submit` and
-    the other private methods.
-    """
-    bases: tuple[object, ...] = cls.__bases__
-    if Protocol in bases:
-        return
-    names = vars(Plane).keys() & vars(CorePlane).keys()
-    methods = {name: vars(CorePlane)[name] for name in names if not name.startswith("_")}
-    validating = type("ValidatingPlane", (Plane,), {**methods, "__module__": __name__})
-    cls.__bases__ = tuple(validating if base is Plane else base for base in cls.__bases__)
 
 
 _DEFAULTS: Final = ChainMap(*(dict(vars(part)) for part in (BasePlane, *BasePlane.__bases__)))

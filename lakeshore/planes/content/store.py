@@ -73,7 +73,7 @@ class ContentStore(ABC):
     """The content of one namespace. `lakeshore.wire.content` defines the format of content names."""
 
     def is_available(self) -> bool:
-        """Return whether the plane stores content. Control planes from earlier releases do not."""
+        """Return whether the plane stores content. A legacy control plane does not."""
         return True
 
     @abstractmethod

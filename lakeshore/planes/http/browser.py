@@ -18,7 +18,7 @@ from lakeshore.planes.remote import RemotePlane
 
 
 def link_to(client: RemotePlane) -> str:
-    """Return a single-use login link. For an older control plane, the linked page asks for the token."""
+    """Return a single-use login link. For a legacy control plane, return its address."""
     try:
         return client.page_link()
     except NotSupported:

@@ -7,7 +7,7 @@ import email.utils
 import json
 import sys
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
@@ -31,6 +31,9 @@ from lakeshore.planes.http.connection import (
 from lakeshore.planes.outage_notice import note_retry
 from lakeshore.planes.owned_job import is_in_owned_job
 from lakeshore.planes.protocol import BODY_LIMIT, HEADER, MSGPACK, TRY_AGAIN, Route, field
+from lakeshore.version import __version__
+from lakeshore.wire.envelope import version_in
+from lakeshore.wire.versions import UPGRADE, WIRE_VERSION
 
 T = TypeVar("T")
 
@@ -108,10 +111,12 @@ class HttpClient:
     ----------
     legacy : bool or None
         Whether the control plane predates the `Lakeshore-Protocol` header, or None before its first response.
+    is_outdated : bool
+        Whether it is a server of lakeshore 0.6 or earlier, which accepts any client.
     stores_content : bool or None
         Whether the control plane has a content store, or None until it has been asked.
     put_limit : int
-        The largest body that `protocol.CONTENT_PUT` accepts, or 0 if that route is not known to exist.
+        The largest body that `protocol.CONTENT_PUT` accepts, or 0 until the control plane has been asked.
     """
 
     def __init__(
@@ -122,6 +127,7 @@ class HttpClient:
         self.namespace, self.timeout = namespace, timeout
         self.blocking = BlockingTransport(connection)
         self.legacy: bool | None = None
+        self.is_outdated = False
         self.stores_content: bool | None = None
         self.put_limit = 0
         self._outage: tuple[float, float] | None = None  # the times of the first and the latest failure
@@ -277,6 +283,18 @@ class HttpClient:
                 raise reply.error
         return self.legacy is not False
 
+    def check_readable(self, verb: str, envelopes: Iterable[bytes]) -> None:
+        """Raise `DispatchError` if the server would store jobs without knowing their content and limits."""
+        is_plain = all(version_in(envelope) < WIRE_VERSION for envelope in envelopes)
+        if is_plain or run(self.is_legacy(self.blocking, verb)) or not self.is_outdated:
+            return
+        self.legacy = None  # ask again, since the server may be upgraded before the next try
+        raise DispatchError(
+            f"cannot use {self.address.url}: the server runs lakeshore 0.6 or earlier, but this is lakeshore "
+            f"{__version__}, so upgrade the server with `{UPGRADE}`.",
+            subject=verb,
+        )
+
     # Retries
 
     def backoff(self) -> Backoff:
@@ -326,6 +344,7 @@ class HttpClient:
                 self._outage = None
                 if current:
                     self.legacy = False
+                    self.is_outdated = protocol.RELEASE_HEADER.lower() not in response.headers
                 return
             code, message = _read_error(body)
             if code == protocol.PLANE_MOVED:
@@ -472,6 +491,8 @@ class HttpClient:
             )
         code, message = _read_error(response.body)
         message = self._one_line(message)[:2000]
+        if code == protocol.WRONG_VERSION:
+            return DispatchError(f"cannot use {url}: {message}", subject=verb)
         if status == 413:
             limit = message or f"the default limit is {BODY_LIMIT:,} bytes"
             refusal = DispatchError(
@@ -514,9 +535,8 @@ class HttpClient:
         if route.extension and status in (404, 405, 501):
             if HEADER.lower() not in response.headers:
                 return self.not_supported(verb)
-            if route.later and code in ("", "not_found", "wrong_method"):
-                reason = "either it is older than this client, or the token is for another namespace"
-                return self.not_supported(verb, reason=reason)
+            if message == protocol.NO_ROUTE:
+                return self.not_supported(verb, reason="it has no such route")
         kind = protocol.error_class(status, code)
         if kind is ClaimLost and message:
             return ClaimLost(message)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, Final
 
-from lakeshore.errors import NotSupported
 from lakeshore.planes import protocol
 from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder, Piece
 from lakeshore.planes.content.store import ContentStore, Use, cache_of
@@ -29,18 +28,12 @@ class RemoteContent(ContentStore):
         """Return whether the control plane stores content. The response is cached."""
         client = self._client
         if client.stores_content is None:
-            try:
-                client.stores_content = not run(client.is_legacy(client.blocking, "content")) and self._ask()
-            except NotSupported:
-                client.stores_content = False
+            is_legacy = run(client.is_legacy(client.blocking, "content"))
+            if not is_legacy:
+                limits = client.request("content", protocol.CONTENT).body
+                client.put_limit = client.read_field("content", limits, "put_limit", int, 0)
+            client.stores_content = not is_legacy
         return client.stores_content
-
-    def _ask(self) -> bool:
-        """Ask the control plane whether it stores content, and note how it accepts it."""
-        client = self._client
-        reply = client.request("content", protocol.CONTENT, expect=(404, 405))
-        client.put_limit = client.read_field("content", reply.body, "put_limit", int, 0)
-        return reply.error is None
 
     def largest_write(self) -> int:
         """Return the size of the largest piece. See `ContentStore.largest_write`."""
@@ -69,12 +62,9 @@ class RemoteContent(ContentStore):
         client = self._reading_all(name) if start + len(data) == size_of(name) else self._client
         body = {"name": name, "start": start, "bytes": data}
         if self._client.put_limit and len(data) > LARGE:
-            try:
-                reply = client.request("content", protocol.CONTENT_PUT, body)
-                return self._offset(reply.body, "received", name)
-            except NotSupported:  # the server was replaced by an older one
-                self._client.put_limit = 0
-        reply = client.request("content", protocol.CONTENT_WRITE, body)
+            reply = client.request("content", protocol.CONTENT_PUT, body)
+        else:
+            reply = client.request("content", protocol.CONTENT_WRITE, body)
         return self._offset(reply.body, "received", name)
 
     def read(self, name: str, start: int) -> bytes:

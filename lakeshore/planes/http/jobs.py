@@ -12,7 +12,6 @@ from lakeshore.errors import (
     DispatchError,
     InvocationCancelled,
     InvocationFailed,
-    NotSupported,
     UnknownInvocation,
     WaitTimeout,
 )
@@ -45,15 +44,15 @@ _EMPTY_ROW: Final[dict[str, Any]] = {
 class HttpJobs(HttpBase):
     """The part of `HttpDispatch` that submits, awaits, cancels, lists and deletes jobs."""
 
-    _has_search_many = True  # until the control plane turns out not to support it
-
     def _submit(self, queue: str, job: Submission) -> str:
         if job.after or job.after_any or job.tags:
             return self._submit_many(queue, [job], "submit")[0]
+        self._client.check_readable("submit", [job.envelope])
         id = self._ask("invocation_id", str, "submit", protocol.SUBMIT, protocol.submit_body(queue, job))
         return self._client.parse("submit", check_id, id, "invocation_id")
 
     def _submit_many(self, queue: str, jobs: list[Submission], method: str = "submit_many") -> list[str]:
+        self._client.check_readable(method, (job.envelope for job in jobs))
         body = {"queue": queue, "items": [protocol.submit_body(queue, job) for job in jobs]}
         is_graph = any(job.after or job.after_any or job.tags for job in jobs)
         route = protocol.SUBMIT_GRAPH if is_graph else protocol.SUBMIT_MANY
@@ -150,10 +149,7 @@ class HttpJobs(HttpBase):
         return None if data is None else (data, self.trusted)
 
     def _withdraw_job(self, inv_id: str) -> bool:
-        try:
-            reply = self._request("withdraw", protocol.WITHDRAW, {}, id=inv_id)
-        except NotSupported:  # an older server
-            return super()._withdraw_job(inv_id)
+        reply = self._request("withdraw", protocol.WITHDRAW, {}, id=inv_id)
         is_withdrawn = self._client.read_field("withdraw", reply.body, "ok", bool)
         if is_withdrawn or not reply.maybe_applied:
             return is_withdrawn
@@ -198,19 +194,12 @@ class HttpJobs(HttpBase):
         if is_plain:
             query = {name: query[name] for name in ("queue", "state", "limit", "before")}
         route = protocol.INVOCATIONS if is_plain else protocol.SEARCH
-        rows = self._ask("invocations", list, "invocations", route, query)
-        # An older server ignores the owner.
-        return rows if search.owner is None else [row for row in rows if row.get("owner") == search.owner]
+        return self._ask("invocations", list, "invocations", route, query)
 
     def listings(self, wanted: Sequence[Listing]) -> list[list[JobRow]]:
-        """Return the jobs of each listing, in one request if the server supports it."""
-        if self._has_search_many:
-            body = {"searches": [each._asdict() for each in wanted]}
-            try:
-                return self._ask("listings", list, "invocations", protocol.SEARCH_MANY, body)
-            except NotSupported:
-                self._has_search_many = False
-        return super().listings(wanted)
+        """Return the jobs of each listing, in one request."""
+        body = {"searches": [each._asdict() for each in wanted]}
+        return self._ask("listings", list, "invocations", protocol.SEARCH_MANY, body)
 
     @property
     def _pruned_scope(self) -> dict[str, str]:

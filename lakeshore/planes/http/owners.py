@@ -50,8 +50,8 @@ class HttpOwners(HttpBase):
         if not self._ask_caller().knows_owners:
             _callers.pop(self._client.connection, None)  # the server may be upgraded before the next try
             raise NotSupported(
-                f"the control plane at {self._client.address.url} is too old for fair claims, so upgrade it "
-                "to lakeshore 0.5 or start the worker without --fair."
+                f"the control plane at {self._client.address.url} does not support fair claims. Upgrade it, "
+                "or start the worker without --fair."
             )
 
     @contextlib.contextmanager

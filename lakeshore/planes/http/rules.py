@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from dataclasses import asdict, replace
 from typing import Any
 
-from lakeshore.errors import NotSupported
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Need
 from lakeshore.planes.http.base import HttpBase
@@ -44,10 +43,7 @@ class HttpRules(HttpBase):
         body = {**changes, "queue": queue}
         if name is not None:
             body["name"] = name
-        try:
-            self._request("change_limits", protocol.CHANGE_LIMITS, body)
-        except NotSupported:  # an older server
-            super()._change_limits(queue, changes, name)
+        self._request("change_limits", protocol.CHANGE_LIMITS, body)
 
     def _set_name_limits(self, queue: str, name: str, limits: NameLimits) -> None:
         self._request(
@@ -57,28 +53,25 @@ class HttpRules(HttpBase):
     def schedules(self) -> list[Schedule]:
         """Return all schedules, sorted by name."""
         rows = self._ask("schedules", list, "schedules", protocol.SCHEDULES)
-        schedules = self._read_rows("schedules", Schedule, ({"owner": None, **row} for row in rows))
+        schedules = self._read_rows("schedules", Schedule, rows)
         schedules = [replace(each, tags=tuple(each.tags)) for each in schedules]
         self._next_due = min((each.next_at for each in schedules if not each.paused), default=math.inf)
         return schedules
 
     def _set_schedule(self, schedule: Schedule) -> float:
+        self._client.check_readable("set_schedule", [schedule.envelope])
         return self._ask("next_at", float, "set_schedule", protocol.SET_SCHEDULE, asdict(schedule))
 
     def _swap_schedule(self, schedule: Schedule, expected: bytes | None) -> float | None:
+        self._client.check_readable("swap_schedule", [schedule.envelope])
         body = {**asdict(schedule), "expected": expected}
-        try:
-            response = self._request("swap_schedule", protocol.SWAP_SCHEDULE, body).body
-        except NotSupported:  # an older server
-            return super()._swap_schedule(schedule, expected)
+        response = self._request("swap_schedule", protocol.SWAP_SCHEDULE, body).body
         return self._client.read_field("swap_schedule", response, "next_at", float, None)
 
     def _pause_schedule(self, name: str, paused: bool) -> bool:
-        body = {"name": name, "paused": paused}
-        try:
-            return self._ask("ok", bool, "pause_schedule", protocol.PAUSE_SCHEDULE, body)
-        except NotSupported:  # an older server
-            return super()._pause_schedule(name, paused)
+        return self._ask(
+            "ok", bool, "pause_schedule", protocol.PAUSE_SCHEDULE, {"name": name, "paused": paused}
+        )
 
     def _remove_schedule(self, name: str) -> bool:
         reply = self._request("remove_schedule", protocol.REMOVE_SCHEDULE, {"name": name})

@@ -43,7 +43,6 @@ class HttpWorkers(HttpOwners):
     """The jobs that the control plane returned in excess of the request, by queue and worker."""
     _described: dict[str, tuple[Inventory, float]]
     """The inventory of each worker, and the monotonic time at which to send it again."""
-    _has_end_many = True  # until the control plane turns out not to support it
 
     def _claim_many(self, spec: ClaimSpec, worker_id: str, n: int, wait: float) -> list[Claimed]:
         if spec.kind == FAIR:
@@ -229,8 +228,8 @@ class HttpWorkers(HttpOwners):
         next: ClaimSpec | None = None,
         n: int = 1,
     ) -> Ended:
-        """Complete several jobs and claim up to `n` others in one request, if the server supports it."""
-        if self._has_end_many and endings and not self._surplus:
+        """Complete several jobs and claim up to `n` others in one request unless the server is legacy."""
+        if self._client.legacy is not True and endings and not self._surplus:
             body: dict[str, Any] = {
                 "namespace": self._client.namespace,
                 "worker_id": worker_id,
@@ -240,10 +239,8 @@ class HttpWorkers(HttpOwners):
             if next is not None:
                 body |= {"next": protocol.spec_body(next), "worker": self._presence(worker_id)}
             with contextlib.suppress(NotSupported):
-                reply = self._request("end_many", protocol.END_MANY, body, expect=(404,))
-                if reply.error is None:
-                    return self._read_ended(endings, reply.body, next)
-            self._has_end_many = False
+                response = self._request("end_many", protocol.END_MANY, body).body
+                return self._read_ended(endings, response, next)
         return super().end_many(worker_id, endings, next=next, n=n)
 
     def _read_ended(

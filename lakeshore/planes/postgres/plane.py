@@ -32,7 +32,7 @@ from lakeshore.planes.postgres.connection import (
 )
 from lakeshore.planes.store import holders
 from lakeshore.planes.store.engine import Row, Transaction
-from lakeshore.planes.store.jobs import INLINE_BYTES, Store, Vanished, _EndingStep
+from lakeshore.planes.store.jobs import INLINE_BYTES, Store, Vanished, _EndingStep, is_newer
 from lakeshore.planes.store.sentinels import BATCHED
 from lakeshore.wire.envelope import content_in
 
@@ -155,6 +155,7 @@ class PostgresDispatch(Store, HostedPlane):
             and is_plain
             and next.kind in ("fifo", "priority")
             and self._is_present(worker_id, next.queue)
+            and self._newest_taken(next.queue) is None
             and not self._queue_holders.had_any(self._ns, next.queue)
             and self._personal_workers.has_none(self._ns, next.queue)
             and (not self._compares(worker_id) or self._inventories.is_alike(self._ns, next.queue))
@@ -176,6 +177,8 @@ class PostgresDispatch(Store, HostedPlane):
                     for row in rows
                     if row.seq is not None
                 ]
+                if any(map(is_newer, claims)):
+                    claims = self._write(lambda tx: self._without_newer(tx, worker_id, claims))
                 is_whole = rows[0].acks == len(steps) and not rows[0].came_late
                 return Ended(claims, {} if is_whole else super()._end_all(worker_id, steps, None, 1).refused)
         return super()._end_all(worker_id, steps, next, n)

@@ -80,24 +80,6 @@ DELETE FROM content_use WHERE ns = :ns AND held_at <= :cut AND CASE kind
 SELECT name FROM content c
 WHERE ns = :ns AND NOT EXISTS (SELECT 1 FROM content_use u WHERE u.ns = :ns AND u.name = c.name);
 
--- name: needs_content
-SELECT 1 FROM invocation i JOIN content_use u ON u.ns = i.ns AND u.owner = i.id AND u.kind IN ('job', 'checkpoint')
-WHERE i.seq = :seq LIMIT 1;
-
--- name: plain_heads
--- For a worker that cannot read content: the first ready job and the first expired lease that do not need any.
-SELECT * FROM (
-    SELECT 0 AS is_lapsed, seq, priority FROM invocation i
-    WHERE ns = :ns AND queue = :queue AND state = 'queued' AND not_before IS NULL AND NOT EXISTS (
-        SELECT 1 FROM content_use u WHERE u.ns = :ns AND u.owner = i.id AND u.kind IN ('job', 'checkpoint'))
-    ORDER BY priority DESC, seq LIMIT 1) AS first_ready
-UNION ALL
-SELECT * FROM (
-    SELECT 1, seq, priority FROM invocation i
-    WHERE ns = :ns AND queue = :queue AND state = 'running' AND lease_until <= :mono AND NOT EXISTS (
-        SELECT 1 FROM content_use u WHERE u.ns = :ns AND u.owner = i.id AND u.kind IN ('job', 'checkpoint'))
-    ORDER BY lease_until, seq LIMIT 1) AS first_lapsed;
-
 -- name: lock_claimable
 -- Whether a row can still be claimed; on PostgreSQL it is locked, too.
 SELECT 1 FROM invocation

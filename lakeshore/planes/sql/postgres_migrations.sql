@@ -328,7 +328,7 @@ BEGIN
 END $$;
 
 -- name: to_10_since_1_jobs_have_owners
--- As in sqlite_owners.sql. The new index is empty, but its creation reads the table of jobs once.
+-- As in sqlite_migrations.sql. The new index is empty, but its creation reads the table of jobs once.
 ALTER TABLE lakeshore.schedule ADD COLUMN owned_by text COLLATE "C";
 ALTER TABLE lakeshore.invocation ADD COLUMN owned_by text COLLATE "C", ADD COLUMN cancelled_by text COLLATE "C";
 CREATE INDEX ready_by_owner ON lakeshore.invocation (ns, queue, priority, owned_by, seq)

@@ -1,6 +1,5 @@
 -- The migration steps for SQLite, one per version, named to_N_what_it_does (see planes/store/engine.py). SQLite cannot
 -- alter most of a table. Instead, create a new table, copy the rows, drop the old one, rename, and recreate the indexes.
--- Version 5 is taken: see planes/sqlite/owner_schema.py.
 
 -- name: to_2_jobs_wait_queues_have_limits
 ALTER TABLE worker ADD COLUMN schema INTEGER NOT NULL DEFAULT 1;
@@ -123,3 +122,19 @@ BEGIN
     SELECT RAISE(IGNORE) WHERE NEW.after IS NOT NULL AND OLD.fence = 0;
     SELECT RAISE(FAIL, 'the next job has large data in a format that this version of lakeshore does not read. Upgrade it, and start this worker again');
 END;
+
+-- name: to_5_jobs_have_owners
+-- The column is not named `owner`, because statements of earlier releases use that name without its table.
+ALTER TABLE invocation ADD COLUMN owned_by TEXT;
+ALTER TABLE invocation ADD COLUMN cancelled_by TEXT;
+ALTER TABLE schedule ADD COLUMN owned_by TEXT;
+CREATE INDEX ready_by_owner ON invocation (ns, queue, priority, owned_by, seq, not_before)
+    WHERE state = 'queued' AND coalesce(not_before, -1) < 0 AND owned_by IS NOT NULL;
+-- When a fair worker last started a job of each owner (see planes/store/turns.py).
+CREATE TABLE owner_turn (
+    ns TEXT NOT NULL,
+    queue TEXT NOT NULL,
+    owned_by TEXT NOT NULL,
+    served_at REAL NOT NULL,
+    PRIMARY KEY (ns, queue, owned_by)
+) STRICT, WITHOUT ROWID;

@@ -227,7 +227,7 @@ FROM worker WHERE ns = :ns AND (:queue IS NULL OR queue = :queue) ORDER BY seen_
 -- name: described_workers
 -- The present workers of a queue, each with the name of its inventory (see store/inventories.py).
 SELECT * FROM (
-    SELECT w.worker_id, w.host, w.pid, w.seen_at, j.stem, w.worker_id IN (
+    SELECT w.worker_id, w.host, w.pid, w.version, w.seen_at, j.stem, w.worker_id IN (
         SELECT worker_id FROM invocation
         WHERE ns = :ns AND queue = :queue AND state = 'running' AND lease_until > :mono) AS running
     FROM worker w CROSS JOIN journal j
@@ -260,6 +260,10 @@ SELECT EXISTS (SELECT 1 FROM tag WHERE seq = :seq AND name >= 'cell:' AND name <
 
 -- name: parent_and_envelope
 SELECT parent, coalesce(envelope, (SELECT body FROM payload p WHERE p.seq = :seq AND part = 'envelope')) AS envelope
+FROM invocation WHERE seq = :seq;
+
+-- name: envelope_start
+SELECT substr(coalesce(envelope, (SELECT body FROM payload p WHERE p.seq = :seq AND part = 'envelope')), 1, 32) AS start
 FROM invocation WHERE seq = :seq;
 
 -- name: offered

@@ -24,7 +24,7 @@ from lakeshore.errors import LakeshoreError, PlaneUnavailable
 from lakeshore.planes.blobs import file_bytes, sync
 from lakeshore.planes.health import Finding, Measure
 from lakeshore.planes.notifier import is_own_folder, open_subscription
-from lakeshore.planes.sqlite import owner_schema, schema
+from lakeshore.planes.sqlite import schema
 from lakeshore.planes.sqlite.backup_content import BackupContent, Outdated, SqliteStore
 from lakeshore.planes.sqlite.connection import WAL_LIMIT_BYTES, Connection, sync_fully
 from lakeshore.planes.sqlite.drafts import draft_of
@@ -185,7 +185,7 @@ def _verify(part: Path) -> None:
         try:
             found = _problems(made, "3")
         except apsw.SQLError:  # another program's index needs a collation or function that only it has
-            expected = schema.tables_of_schema(has_owners=owner_schema.is_applied(made))
+            expected = schema.tables_of_schema()
             tables = ["sqlite_schema", *sorted(name for kind, name, _ in expected if kind == "table")]
             found = [problem for table in tables for problem in _problems(made, table)][:3]
     if found:

@@ -15,7 +15,6 @@ import apsw
 from lakeshore import settings
 from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError, PlaneUnavailable, store_closed
-from lakeshore.planes.sqlite import owner_schema
 from lakeshore.planes.sqlite.reserve import Reserve
 from lakeshore.planes.store.engine import Row, Transaction, row_maker
 
@@ -76,20 +75,6 @@ class Connection(Transaction):
         self.execute = self.raw.execute
         self.topics: list[str] = []
         self._sql = sql
-        self._version: object = None
-
-    def follow_schema(self) -> None:
-        """Use the plane's statements for the file's schema, which another process may have migrated."""
-        version = self.execute("PRAGMA user_version").get
-        if version != self._version:
-            self._sql = owner_schema.statements(has_owners=owner_schema.is_applied(self.raw))
-            self._version = version
-
-    def enable_owners(self) -> None:
-        """Migrate the file to the schema with owners, if necessary."""
-        if self._version != owner_schema.VERSION:
-            owner_schema.apply(self.raw)
-            self.follow_schema()
 
     def rows(self, name: str, params: dict[str, Any]) -> list[Row]:
         """Run the statement `name` and return all of its rows."""

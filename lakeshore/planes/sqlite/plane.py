@@ -32,7 +32,7 @@ from lakeshore.planes import notifier
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import check_name
 from lakeshore.planes.hosted import HostedPlane
-from lakeshore.planes.sqlite import locking, one_machine, owner_schema, schema
+from lakeshore.planes.sqlite import locking, one_machine, schema
 from lakeshore.planes.sqlite.connection import (
     BUSY_SECONDS,
     OVERDUE_PAGES,
@@ -116,7 +116,7 @@ class Dispatch(Store, HostedPlane):
         self._ns = check_name(ns, "ns")
         self._path = None if text == ":memory:" else Path(text).expanduser().absolute()
         self._durable = durable
-        self._sql = owner_schema.statements(has_owners=False)
+        self._sql = schema.statements()
         self._seen: dict[tuple[str, str], float] = {}
         self._closed: str | None = None
         self._rows: Connection | None = None
@@ -391,7 +391,6 @@ class Dispatch(Store, HostedPlane):
             if self._identity is not None:
                 self._identity.check()
             tx.execute("BEGIN IMMEDIATE")
-            tx.follow_schema()
             result = work(tx)
             tx.execute("COMMIT")
         except BaseException as error:
@@ -420,9 +419,7 @@ class Dispatch(Store, HostedPlane):
     def _read(self, work: Callable[[Transaction], T]) -> T:
         if self._path is None:
             with self._write_lock.mutex:
-                tx = self._open_writer(True)
-                tx.follow_schema()
-                return work(tx)
+                return work(self._open_writer(True))
         while True:
             try:
                 reader = self._idle.pop()
@@ -437,7 +434,6 @@ class Dispatch(Store, HostedPlane):
                             reader.tx = self._connect("NORMAL")
                         if self._identity is not None:
                             self._identity.check()
-                        reader.tx.follow_schema()
                         result = work(reader.tx)
                     except (apsw.Error, UnicodeDecodeError) as error:
                         raise unavailable(self._path, error) from error

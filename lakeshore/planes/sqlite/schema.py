@@ -18,7 +18,6 @@ import apsw
 
 from lakeshore.base.install import install_command
 from lakeshore.errors import PlaneUnavailable
-from lakeshore.planes.sqlite import owner_schema
 from lakeshore.planes.sqlite.connection import unavailable
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import CLOSED, Migration, Version, closed_error
@@ -30,13 +29,18 @@ _LEGACY_TABLES = "SELECT count(*) FROM sqlite_schema WHERE name IN ('invocations
 """dreamlake-lakeshore creates these two tables, and its default file has the same path as lakeshore's."""
 
 
+def statements() -> dict[str, str]:
+    """Return the statements of a plane."""
+    return engine.load(
+        "verbs.sql", "content.sql", "sqlite.sql", "sqlite_lists.sql", "space.sql", "owners.sql"
+    )
+
+
 @functools.cache
-def tables_of_schema(*, has_owners: bool = False) -> frozenset[tuple[Any, ...]]:
-    """Return the type, name and SQL of each object in a newly created file, or in one that has owners."""
+def tables_of_schema() -> frozenset[tuple[Any, ...]]:
+    """Return the type, name and SQL of each object in a newly created file."""
     with closing(apsw.Connection(":memory:")) as raw:
         _create(raw)
-        if has_owners:
-            owner_schema.apply(raw)
         return _normalized(raw.execute(engine.load("sqlite.sql")["tables"]))
 
 
@@ -78,15 +82,13 @@ def is_plane(raw: apsw.Connection, path: Path | None) -> bool:
         version, newest = raw.pragma("user_version"), engine.newest(_ENGINE)
         if version == CLOSED:
             raise closed_error(repr(str(path)), "sqlite_transfer.sql", raw.execute)
-        supported = max(newest, owner_schema.VERSION)
-        if version > supported:
+        if version > newest:
             raise PlaneUnavailable(
                 f"{str(path)!r} was created by a newer lakeshore. The file has schema {version}, but the "
-                f"installed lakeshore only supports up to schema {supported}. Upgrade: "
+                f"installed lakeshore only supports up to schema {newest}. Upgrade: "
                 f"{install_command(upgrade=True)}"
             )
-        expected = tables_of_schema(has_owners=True) if version > newest else tables_of_schema()
-        if version >= newest and not _has_schema(raw, expected):
+        if version == newest and not _has_schema(raw, tables_of_schema()):
             raise PlaneUnavailable(
                 f"lakeshore's tables in {str(path)!r} do not match schema {version}. Either their columns, "
                 "indexes or triggers were altered, or the file was created by a development version before "
@@ -181,7 +183,7 @@ def version_of(path: Path) -> Version:
                 "the first time that it opens the file to store jobs."
             )
         found = raw.pragma("user_version")
-    return Version(found, max(found, engine.newest(_ENGINE)), found, engine.pending(_ENGINE, found))
+    return Version(found, engine.newest(_ENGINE), found, engine.pending(_ENGINE, found))
 
 
 def sql_of(steps: tuple[Migration, ...]) -> str:

@@ -21,7 +21,7 @@ from lakeshore.base.processes.identity import boot_id
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.planes.content.folder import PIECE_BYTES
 from lakeshore.planes.content.store import folder_name
-from lakeshore.planes.sqlite import owner_schema, schema
+from lakeshore.planes.sqlite import schema
 from lakeshore.planes.sqlite.connection import (
     Connection,
     check_sqlite_version,
@@ -30,6 +30,7 @@ from lakeshore.planes.sqlite.connection import (
 )
 from lakeshore.planes.sqlite.content_rows import are_sound, has_sound_file, pieces_of
 from lakeshore.planes.sqlite.files import content_folder, make_private, refuse_foreign, refuse_network
+from lakeshore.planes.sqlite.plane import Dispatch
 from lakeshore.planes.store import engine
 from lakeshore.planes.store.engine import CLOSED, RESERVED, without_note
 from lakeshore.planes.store.transfer import TABLES, ClosedNote, Counters, Endpoint, Row, Selection, Table
@@ -75,6 +76,7 @@ class SqliteEndpoint(Endpoint):
             version, newest = raw.pragma("user_version"), engine.newest("sqlite")
             if version == CLOSED:
                 if note := self.note():
+                    self._add_owners(raw)
                     return note
                 raise without_note(repr(self.shown))
             if not schema.is_plane(raw, self._path):
@@ -82,12 +84,21 @@ class SqliteEndpoint(Endpoint):
                     return None
                 raise PlaneUnavailable(f"{str(self._path)!r} is empty, so there is nothing to move.")
             if version < newest:
+                Dispatch(self._path).close()  # this migrates the file
+                version = raw.pragma("user_version")
+            if version < newest:
                 raise PlaneUnavailable(
                     f"the lakeshore tables in {str(self._path)!r} are out of date: they have schema "
                     f"{version}, but this version of lakeshore requires schema {newest}. "
                     "Run: lakeshore db migrate."
                 )
         return None
+
+    def _add_owners(self, raw: apsw.Connection) -> None:
+        """Migrate a source that was closed with schema 4, so that its move can be continued."""
+        if not raw.table_exists("main", "owner_turn"):
+            with raw:
+                raw.execute(engine.pending("sqlite", 4)[0].sql)
 
     def is_same(self, other: Endpoint) -> bool:
         """Return whether both are the same file, including through a symbolic or hard link."""
@@ -130,10 +141,7 @@ class SqliteEndpoint(Endpoint):
             tx = self._connection() if self._locked else Connection(self._path, self._sql)
             try:
                 if self._is_filled or table.name not in ("content", "content_piece"):
-                    query = table.statement(self._sql, "rows")
-                    if not owner_schema.is_applied(tx.raw):
-                        query = owner_schema.reading_null(query)
-                    yield from tx.execute(query, params)
+                    yield from tx.execute(table.statement(self._sql, "rows"), params)
                 elif table.name == "content":
                     yield from self._contents(tx, params)
                 else:
@@ -207,8 +215,6 @@ class SqliteEndpoint(Endpoint):
     def _prepare(self, found: ClosedNote | None) -> None:
         if found is None:
             schema.make(self._connection().raw, self._path)
-        if self._is_target:
-            owner_schema.apply(self._connection().raw)
 
     def finish(self, high: Counters) -> None:
         """Set the sequence counters and open the store to other programs."""
@@ -217,8 +223,7 @@ class SqliteEndpoint(Endpoint):
             self._query("set_high", seq=high.seq, jid=high.jid)
             self._query("drop_triggers")
             self._query("open")
-            has_owners = owner_schema.is_applied(tx.raw)
-            tx.raw.pragma("user_version", owner_schema.VERSION if has_owners else engine.newest("sqlite"))
+            tx.raw.pragma("user_version", engine.newest("sqlite"))
             try:
                 schema.is_plane(tx.raw, self._path)
             except PlaneUnavailable as error:

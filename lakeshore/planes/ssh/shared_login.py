@@ -64,7 +64,7 @@ class SharedLogin:
         has_turn("login", 10.0)  # attempts on an unreachable host must not add up
 
     def hub(self) -> Path | None:
-        """Return the hub's socket. It is None without a login, and if the host has an earlier release."""
+        """Return the hub's socket. It is None without a login, and if the hub fails to start."""
         path = self.base.with_suffix(".hub")
         with contextlib.ExitStack() as held:
             wait_until(lambda: self.lock(held, "hub-start"))

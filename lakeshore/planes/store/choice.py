@@ -1,7 +1,7 @@
 """Which row a claim takes: the next one in the queue's order that its worker does not leave for others.
 
 A worker leaves a job for the worker that holds its notebook (`affinity`), for the workers of its owner
-(`division`), or for a worker that suits the job better (`inventories`).
+(`division`), for a worker that suits the job better (`inventories`), or for a newer release (`job_versions`).
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ from lakeshore.planes.store.affinity import Affinity, SeenJobs
 from lakeshore.planes.store.division import Division, Memory
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.holders import QueueHolders
+from lakeshore.planes.store.job_versions import JobVersions
 from lakeshore.planes.store.personal_workers import PersonalWorkers
 from lakeshore.planes.store.presence import PresenceStore
 from lakeshore.planes.workers import is_automatic, share_of
+from lakeshore.wire.versions import WIRE_VERSION
 
 _FIRST_PAGE: Final = 16
 _MOST_LEFT: Final = 1000
@@ -44,10 +46,19 @@ class ChoiceStore(PresenceStore):
         """Return whether a worker that has just tried to claim may skip some of the queue's jobs."""
         return (
             share_of(worker_id) is not None
+            or self._newest_taken(queue) is not None
             or self._inventories.was_mixed(self._ns, queue)
             or self._queue_holders.had_any(self._ns, queue)
             or self._personal_workers.had_any(self._ns, queue)
         )
+
+    def _newest_taken(self, queue: str) -> int | None:
+        """Return the highest version of a job that a claim takes, or None if it need not look at versions."""
+        return WIRE_VERSION if (self._ns, queue) in self._job_versions.newer_queues else None
+
+    @cached_property
+    def _job_versions(self) -> JobVersions:
+        return JobVersions()
 
     @cached_property
     def _personal_workers(self) -> PersonalWorkers:
@@ -75,6 +86,7 @@ class ChoiceStore(PresenceStore):
             "kind": spec.kind,
             "compares": self._compares(worker_id),
             "member": self._member,
+            "newest": self._newest_taken(spec.queue),
             "after": after,
             "until": mono + spec.lease,
             "boot": self._lease_epoch(),
@@ -119,13 +131,25 @@ class ChoiceStore(PresenceStore):
         """
         affinity = self._affinity(tx, params)
         leaves = self._leaving(tx, params) if affinity is None else affinity.leaves
-        if leaves is None:
+        newest = params["newest"]
+        if leaves is None and newest is None:
             return seq
+
+        def can_run(seq: int) -> bool:
+            return newest is None or self._job_versions.of(tx, seq) <= newest
+
+        def accepts(seq: int) -> bool:
+            return can_run(seq) and (leaves is None or not leaves(seq))
+
+        def considered(statement: str) -> Iterator[Row]:
+            # Any number of jobs may be waiting for an upgrade, so they do not count.
+            return islice((row for row in offered(tx, statement, params) if can_run(row.seq)), _MOST_LEFT)
+
         if seq is None:
             # On PostgreSQL, a holder's cell is invisible while a worker that will leave it has it locked.
             if lapsed or affinity is None or affinity.own is None:
                 return None
-        elif not leaves(seq):
+        elif accepts(seq):
             return seq
 
         division = self._division(tx, params)
@@ -134,13 +158,13 @@ class ChoiceStore(PresenceStore):
 
         def first(rows: Iterator[Row]) -> Row | None:
             for row in rows:
-                is_wanted = not leaves(row.seq) and self._is_in_share(tx, params["worker"], row.seq)
+                is_wanted = accepts(row.seq) and self._is_in_share(tx, params["worker"], row.seq)
                 if is_wanted and tx.rows(locking, {**params, "seq": row.seq}):
                     return row
             return None
 
-        expired = first(islice(offered(tx, "offered_lapsed", params), _MOST_LEFT))
-        ready = None if lapsed else first(_ready_rows(tx, params, division))
+        expired = first(considered("offered_lapsed"))
+        ready = None if lapsed else first(_ready_rows(tx, params, division, considered("offered_oldest")))
         if ready and division and division.gives_way(ready.seq, self._leaving_of(tx, params)):
             ready = None
         best = max(filter(None, (expired, ready)), key=attrgetter("priority"), default=None)
@@ -148,7 +172,7 @@ class ChoiceStore(PresenceStore):
 
     def _takes_first(self, tx: Transaction, params: dict[str, Any], n: int) -> bool:
         """Return whether the claiming worker accepts all of the first `n` ready rows."""
-        return self._leaving(tx, params) is None
+        return params["newest"] is None and self._leaving(tx, params) is None
 
     def _compares(self, worker_id: str) -> bool:
         """Return whether a worker leaves jobs for better workers. An automatic worker never does."""
@@ -218,9 +242,10 @@ class ChoiceStore(PresenceStore):
         )
 
 
-def _ready_rows(tx: Transaction, params: dict[str, Any], division: Division | None) -> Iterator[Row]:
+def _ready_rows(
+    tx: Transaction, params: dict[str, Any], division: Division | None, oldest: Iterator[Row]
+) -> Iterator[Row]:
     """Return the ready rows that a claim considers if it has left the first one, in their order."""
-    oldest = islice(offered(tx, "offered_oldest", params), _MOST_LEFT)
     if division is not None:
         return division.offered() if division.is_personal else chain(division.offered(), oldest)
     return chain(turns.offered(tx, params), oldest) if params["kind"] == FAIR else oldest

@@ -60,9 +60,6 @@ class Transaction(ABC):
         With `newest`, fewer rows may be returned than are available.
         """
 
-    def enable_owners(self) -> None:  # noqa: B027 - PostgreSQL always has the columns
-        """Prepare the store for writing an owner or a turn."""
-
     def lock_turns(self, params: dict[str, Any]) -> None:  # noqa: B027 - SQLite has one writer at a time
         """Make the other fair claims of a queue wait until the commit, so that each sees the turn before."""
 

@@ -17,6 +17,7 @@ from lakeshore.inventory import Inventory
 from lakeshore.planes.requirements import Requirements
 from lakeshore.planes.store.engine import RESERVED, Transaction
 from lakeshore.planes.workers import PRESENT_SECONDS, DescribedWorker, is_gone
+from lakeshore.wire.versions import newest_read_by
 
 FLEET_SECONDS = 1.0
 """How long claims rely on a list of a queue's workers. With many workers, the list is kept longer."""
@@ -41,6 +42,7 @@ def _better_than(
     own: DescribedWorker, workers: Iterable[DescribedWorker], needed: Requirements
 ) -> list[DescribedWorker]:
     """Return the workers that have what `own` lacks for a job."""
+    workers = [other for other in workers if newest_read_by(other.version) >= needed.wire_version]
     if needed.lacks_gpus(own.inventory):
         return [other for other in workers if len(other.inventory.gpus) >= needed.ranks]
     if not needed.unmet(own.inventory):
@@ -89,7 +91,9 @@ class Inventories:
             "cut": params["now"] - PRESENT_SECONDS,
         }
         return [
-            DescribedWorker(row.worker_id, row.host, bool(row.running) or inventory.is_blocked, inventory)
+            DescribedWorker(
+                row.worker_id, row.host, bool(row.running) or inventory.is_blocked, inventory, row.version
+            )
             for row in tx.rows("described_workers", {**params, **where})
             if not is_gone(row._asdict()) and (inventory := self._named(tx, row.stem)) is not None
         ]

@@ -48,7 +48,8 @@ from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
 from lakeshore.planes.store.space import SpaceStore
 from lakeshore.states import TERMINAL, State
-from lakeshore.wire.envelope import content_in
+from lakeshore.wire.envelope import content_in, version_in
+from lakeshore.wire.versions import WIRE_VERSION
 
 INLINE_BYTES = 1024
 """Envelopes and results up to this size are stored in the job's row, and larger ones in `payload`."""
@@ -126,8 +127,6 @@ class Store(
     def _insert_jobs(
         self, tx: Transaction, queue: str, jobs: Sequence[Submission], in_turn: Collection[str] = ()
     ) -> list[str]:
-        if any(job.owner for job in jobs):
-            tx.enable_owners()
         seqs = tx.insert_many("submit", [self._new_row(queue, job) for job in jobs])
         payloads, tags, waiting = [], [], []
         for job, seq in zip(jobs, seqs, strict=True):
@@ -233,7 +232,7 @@ class Store(
         after: str | None = None,
         has_limits: bool = True,
     ) -> list[Claimed] | None:
-        """Claim up to `n` jobs. Return None if the next jobs were held because their name is at a limit.
+        """Claim up to `n` jobs. Return None if the next jobs were held by a limit, or are of a newer release.
 
         Parameters
         ----------
@@ -251,7 +250,6 @@ class Store(
         marked = {**params, "after": f"{BATCHED}{after}"} if is_batch else params
         ready = None
         if spec.kind == FAIR:
-            tx.enable_owners()
             tx.lock_turns(params)
             if n == 1 or is_batch:  # a batch would take the turns of owners who submit in the meantime
                 ready = self._claim_in_turn(tx, params)
@@ -282,7 +280,19 @@ class Store(
                 break
             rows.append(_claimed_row(tx, params, seq))
             drawn = None
-        return [self._start_claim(tx, row, params["now"] + spec.lease) for row in rows]
+        claims = [self._start_claim(tx, row, params["now"] + spec.lease) for row in rows]
+        if params["newest"] is None and any(map(is_newer, claims)):
+            return self._without_newer(tx, worker_id, claims) or None
+        return claims
+
+    def _without_newer(self, tx: Transaction, worker_id: str, claims: list[Claimed]) -> list[Claimed]:
+        """Undo the claims of a newer release's jobs, and make later claims in their queue skip such jobs."""
+        for claimed in filter(is_newer, claims):
+            self._job_versions.newer_queues.add((self._ns, claimed.queue))
+            params = self._claim_params(claimed.id, worker_id, claimed.fence)
+            tx.update("release", params | {"not_before": None, "error": None})
+            tx.notify(self._queue_topic(claimed.queue))
+        return [claimed for claimed in claims if not is_newer(claimed)]
 
     def _claim_next(
         self, tx: Transaction, spec: ClaimSpec, params: dict[str, Any], drawn: int | None
@@ -625,6 +635,11 @@ def _after_interrupts(tx: Transaction, steps: list[_EndingStep]) -> list[_Ending
         else step
         for step in steps
     ]
+
+
+def is_newer(claimed: Claimed) -> bool:
+    """Return whether a newer release has submitted a job."""
+    return version_in(claimed.envelope) > WIRE_VERSION
 
 
 def _claimed_row(tx: Transaction, params: dict[str, Any], seq: int) -> Row:

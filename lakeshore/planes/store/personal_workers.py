@@ -79,7 +79,6 @@ class PersonalWorkers:
         known = self._known.get(key)
         if known is not None and params["worker"] not in (known.owners or ()):
             self._known.pop(key, None)
-        tx.enable_owners()
         _write(tx, {"ns": RESERVED, "id": _prefix(params["ns"]) + params["worker"], **content})
         _write(tx, _mark(params) | content)
 

@@ -67,8 +67,6 @@ class RuleStore(StoreWithContent):
         next_at = self._first_time(schedule)
 
         def work(tx: Transaction) -> None:
-            if schedule.owner:
-                tx.enable_owners()
             tx.rows("put_schedule", schedules.columns(self._ns, schedule, next_at))
             self._record_content(tx, schedule)
 
@@ -80,8 +78,6 @@ class RuleStore(StoreWithContent):
         row = schedules.columns(self._ns, schedule, next_at)
 
         def work(tx: Transaction) -> float | None:
-            if schedule.owner:
-                tx.enable_owners()
             if expected is None:
                 is_stored = tx.update("add_schedule", row)
             elif is_stored := tx.update("lock_schedule", {**row, "envelope": expected}):

@@ -252,7 +252,7 @@ class Keeper:
         try:
             if self._plane.report_holder(kept.holder):
                 kept.holder = kept.holder._replace(is_released=True)
-        except NotSupported:  # an older control plane, which gives cells to any worker
+        except NotSupported:  # a legacy control plane, which gives cells to any worker
             kept.is_reported = False
         except DispatchError as exc:
             _log.debug("could not report the kept process, will retry: %s", exc)

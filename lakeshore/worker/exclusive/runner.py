@@ -37,7 +37,7 @@ CLEAR_SECONDS: Final = 30.0
 """How long a job waits for the processes of an earlier job to exit, before it returns to its queue."""
 _PARENTS_SECONDS: Final = 5.0
 _PAUSE_SECONDS: Final = 1.0
-"""How long a worker keeps a job that it cannot start. An older control plane offers that job again."""
+"""How long a worker keeps a job that it cannot start. A legacy control plane offers that job again."""
 _WATCH_SECONDS: Final = 0.2
 
 

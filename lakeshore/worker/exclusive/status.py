@@ -141,5 +141,5 @@ class Status:
             self.plane.describe_worker(self._worker_id, self._reported)
             try:
                 self.plane.announce_worker(self.queue, self._worker_id)
-            except DispatchError as exc:  # an outage or an older control plane must not stop jobs
+            except DispatchError as exc:  # an outage or a legacy control plane must not stop jobs
                 _log.debug("could not report the state of the GPUs: %s", exc)

@@ -19,8 +19,6 @@ from lakeshore.wire.frames import plain_frame
 from lakeshore.wire.large import Packed, cut
 
 PIECE_BYTES: Final = wire.CHUNK_SIZE // 2
-KEYS_KEPT: Final = 64
-"""A checkpoint includes the keys yielded in up to this many frames, which earlier releases' workers need."""
 
 
 class Saved(NamedTuple):
@@ -30,19 +28,16 @@ class Saved(NamedTuple):
     ----------
     frames : int
         The number of frames that the job had yielded.
-    keys : list or None
-        The yielded values, if they were all keys and took at most `KEYS_KEPT` frames.
     """
 
     frames: int
-    keys: list[Any] | None
     value: Any
 
 
-def frames_of(packed: Packed, attempt: int, frames: int, keys: list[Any] | None) -> Iterator[bytes]:
+def frames_of(packed: Packed, attempt: int, frames: int) -> Iterator[bytes]:
     """Return the frames of a checkpoint. The packed value is copied one piece at a time."""
     pieces = cut(packed.apart(), PIECE_BYTES)
-    head = [attempt, frames, wire.pack(keys) if keys else keys, packed.sizes(), next(pieces)]
+    head = [attempt, frames, None, packed.sizes(), next(pieces)]  # None is a field that is no longer used
     return map(plain_frame, chain((head,), pieces))
 
 
@@ -52,12 +47,8 @@ def read(frames: Iterable[bytes], opener: Opener | None = None) -> Saved | None:
     head = next(parts, None)
     if head is None:
         return None
-    _, n_frames, keys, sizes, piece = head
-    return Saved(
-        n_frames,
-        wire.unpack(keys) if keys else keys,
-        wire.unpack_apart(sizes, chain((piece,), parts), opener),
-    )
+    _, n_frames, _, sizes, piece = head
+    return Saved(n_frames, wire.unpack_apart(sizes, chain((piece,), parts), opener))
 
 
 def _parts(frames: Iterable[bytes]) -> Iterator[Any]:

@@ -44,5 +44,5 @@ def read(plane: Plane, id: str) -> list[Any]:
 
 def _continues(start: wire.Event) -> bool:
     meta = start.meta or {}
-    # A control plane of an earlier release does not say, but a job that starts afresh is at attempt 1.
+    # The journals of earlier releases do not say, but a job that starts afresh is at attempt 1.
     return bool(meta.get("continues", meta["attempt"] > 1))

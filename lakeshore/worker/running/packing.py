@@ -10,8 +10,8 @@ from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.patching import Assigned
 from lakeshore.errors import ClaimLost, DispatchError, PackError
 from lakeshore.functions.completions import left_parts, report_left
-from lakeshore.wire import readers
 from lakeshore.wire.content import Split
+from lakeshore.wire.versions import is_for_legacy_client
 from lakeshore.worker import display
 from lakeshore.worker.running.state import RunState
 
@@ -33,7 +33,7 @@ class Packer:
     def pack(self, pack: Callable[..., T], value: Any, *args: Any) -> T:
         """Pack a result or a yielded value, and store its large parts."""
         split = Split(self.splits)
-        with Assigned(readers.accepts, self._state.envelope.accepts):
+        with Assigned(is_for_legacy_client, self._state.envelope.accepts == 1):
             packed = self.pack_into(split, pack, value, *args)
         if split.parts:
             self.put(split)

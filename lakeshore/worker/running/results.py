@@ -11,7 +11,7 @@ from lakeshore import wire
 from lakeshore.base import interrupts
 from lakeshore.context import current, written_keys
 from lakeshore.errors import ClaimLost, DispatchError, KeyContractError, PackError
-from lakeshore.functions.yields import Yields, is_key_manifest
+from lakeshore.functions.yields import Yields
 from lakeshore.planes.contract import RESULT_SUFFIX
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.content import Split
@@ -27,7 +27,7 @@ from lakeshore.worker.running.uploads import Uploads
 
 RESULT_BYTES: Final = 60 * 1024 * 1024
 """A result above this size does not fit into one request to a control plane. If it cannot be stored as
-content, because the client or the plane is from an earlier release, it is stored in pieces."""
+content, because the client or the control plane is a legacy one, it is stored in pieces."""
 _NUMBER_BYTES: Final = 9
 """The largest size of None, a bool, a float or an int of 64 bits on the wire."""
 
@@ -40,14 +40,12 @@ class Results:
         self._packer = packer
         self._uploads = uploads
         self.frames = 0
-        self.keys: list[Any] | None = []  # see `checkpoints.Saved`
         self._has_earlier_values = False
         self._items: rich_values.YieldedItems | None = None
 
     def continue_from(self, saved: checkpoints.Saved) -> None:
         """Continue the stream where it was when a checkpoint was saved."""
         self.frames = saved.frames
-        self.keys = saved.keys
         self._has_earlier_values = saved.frames > 0
 
     def emit(self, value: Any) -> None:
@@ -69,9 +67,6 @@ class Results:
         if self._packer.has_pickled and rich_values.has_panel(self._state.envelope):
             self._items = self._items or rich_values.YieldedItems(self._state.sink)
             self._items.show(value)
-        if self.keys is not None:
-            is_kept = self.frames <= checkpoints.KEYS_KEPT and is_key_manifest(value)
-            self.keys = [*self.keys, value] if is_kept else None
 
     def _frames_of(self, value: Any) -> list[bytes]:
         frame = flat_frame(value, self.frames, self._state.rules.max_payload)

@@ -88,7 +88,7 @@ class Checkpointer:
             if names and not self._put_checkpoint(split):
                 return
             attempt = self._state.claimed.attempt
-            for frame in checkpoints.frames_of(packed, attempt, self._results.frames, self._results.keys):
+            for frame in checkpoints.frames_of(packed, attempt, self._results.frames):
                 size += len(frame)
                 if batch and size > COMMIT_BYTES:
                     self._state.sink.checkpoint(batch, more=True)

@@ -67,15 +67,3 @@ def test_a_control_plane_opens_its_own_page(
         link = capsys.readouterr().out.strip()
         assert link.startswith(url)
         assert "theirs" in page_of(link)
-
-
-def test_missing_server_packages_are_named(tmp_path: Path) -> None:
-    Dispatch(tmp_path / "dispatch.sqlite").close()
-    code = "import sys; sys.modules['starlette'] = None; from lakeshore.cli.app import run; "
-    code += "sys.exit(run(sys.argv[1:]))"
-    command = [sys.executable, "-c", code, "open", "--plane", str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "starlette" in done.stderr
-    assert "install" in done.stderr
-    assert "[server]" in done.stderr

@@ -447,15 +447,9 @@ def test_statistics_of_a_database_viewer_are_fine(plane_file: Path) -> None:
 def test_a_schema_change_comes_with_a_version() -> None:
     made = "\n".join(sorted(map(str, tables_of_schema())))
     digest = hashlib.sha256(made.encode()).hexdigest()[:16]
-    assert (engine.newest("sqlite"), digest) == (4, "7c4ff1dcb2a21e47"), (
+    assert (engine.newest("sqlite"), digest) == (5, "3d812521ff5c6ae9"), (
         "files of users hold the schema as it was: add a step to sqlite_migrations.sql"
     )
-
-
-def test_the_schema_with_owners_stays_as_it_is() -> None:
-    made = "\n".join(sorted(map(str, tables_of_schema(has_owners=True))))
-    digest = hashlib.sha256(made.encode()).hexdigest()[:16]
-    assert (engine.newest("sqlite"), digest) == (4, "3d812521ff5c6ae9"), "see planes/sqlite/owner_schema.py"
 
 
 def test_hostile_rows_stop_no_worker(plane_file: Path) -> None:

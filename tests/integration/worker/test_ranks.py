@@ -1,6 +1,5 @@
 """A function runs on several ranks. Files and sockets stand in for the collectives of PyTorch."""
 
-import contextlib
 import os
 import random
 import signal
@@ -13,14 +12,13 @@ from pathlib import Path
 import numpy as np
 import psutil
 import pytest
-from released.releases import RELEASES, unpacked
 from support import simulated_macos
 from support.job_curves import curves_of
 from support.long_form import LONG
 from support.started_programs import is_running
 from support.waiting import wait_until
 
-from lakeshore import Dispatch, Executor, InvocationFailed, SyncQueue, result_of, run, thunk, udf
+from lakeshore import Executor, InvocationFailed, result_of, run, thunk, udf
 
 pytestmark = pytest.mark.slow
 HELPERS = """
@@ -422,35 +420,6 @@ def test_only_a_worker_with_enough_gpus_runs_the_job(q, plane, daemon, start, gp
             assert [q.status(each)["attempt"] for each in ids[1:]] == [1, 1]
         finally:
             large.terminate()
-
-
-WITHOUT_RANKS = [each for each in RELEASES if each.version in ("0.1.0", "0.3.0")]
-
-
-@pytest.mark.variants("cba276f")
-@pytest.mark.parametrize(
-    "release",
-    [
-        pytest.param(each, id=each.commit[:7], marks=() if each is WITHOUT_RANKS[-1] else pytest.mark.long)
-        for each in WITHOUT_RANKS
-    ],
-)
-def test_a_worker_of_an_earlier_release_does_not_run_the_job(tmp_path, release):
-    with contextlib.closing(Dispatch(":memory:")) as plane:
-        id = submit(SyncQueue("gpu", dispatch=plane), os.mkdir, str(tmp_path / "ran"))
-        (tmp_path / "envelope").write_bytes(plane.envelope(id))
-    program = f"""
-import lakeshore, os
-assert lakeshore.__file__.startswith(os.getcwd())
-q = lakeshore.SyncQueue("gpu", dispatch=lakeshore.Dispatch("old.sqlite"))
-id = q.submit(envelope=open("envelope", "rb").read(), id={id!r})
-with q.worker():
-    q.result(id)
-"""
-    unpacked(release.commit, tmp_path, "lakeshore")
-    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True)
-    assert "call on several ranks" in done.stderr
-    assert not (tmp_path / "ran").exists()
 
 
 @pytest.mark.long

@@ -99,16 +99,13 @@ def test_piped_help_groups_the_commands_as_plain_text_without_importing_rich():
     assert "...\n" not in done.stdout.partition("\n")[2], "a summary was truncated"
 
 
-@pytest.mark.parametrize("flag", ["--legacy-lease", "--field-lease"])
-def test_the_legacy_lease_has_two_names(home, capsys, monkeypatch, flag):
+def test_the_legacy_lease_reaches_the_server(home, monkeypatch):
     def create_app(plane, options):
         raise typer.Exit(int(options.field_lease))
 
     monkeypatch.setattr("lakeshore.server.app.create_app", create_app)
     monkeypatch.setattr("lakeshore.server.middleware.set_up", lambda form: None)
-    assert app.run(["serve", "--port", "0", "--no-auth", flag, "90s"]) == 90
-    assert app.run(["serve", "--help"]) == 0
-    assert "--legacy-lease, --field-lease" in capsys.readouterr().out
+    assert app.run(["serve", "--port", "0", "--no-auth", "--legacy-lease", "90s"]) == 90
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,7 @@ from lakeshore.operations.status import PRESENT_SECONDS
 from lakeshore.planes.workers import traceable_id
 from lakeshore.worker.reporting.checkpoints import frames_of
 
-CHECKPOINT = next(frames_of(wire.pack_apart("after 1"), 1, 1, None))
+CHECKPOINT = next(frames_of(wire.pack_apart("after 1"), 1, 1))
 
 
 class Job:

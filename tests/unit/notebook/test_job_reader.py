@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 from support.waiting import wait_until
-from unit.planes_http.real_server import PROTOCOL_HEADERS, RealServer
+from unit.planes_http.real_server import RealServer
 
 from lakeshore import HttpDispatch, WaitTimeout
 from lakeshore.cell_jobs.client.job_reader import job_reader
@@ -91,12 +91,9 @@ def test_a_renewed_lease_is_noticed(server, reader):
     wait_until(is_noticed)
 
 
-@pytest.mark.parametrize(("is_older", "n_requests"), [(False, 1), (True, 4)])
-def test_the_listings_before_a_cell(server, plane, is_older, n_requests):
+def test_the_listings_before_a_cell_take_one_request(server, plane):
     server.plane.submit("gpu", b"e", id="b")
-    if is_older:
-        server.script["search-many"] = [lambda request: request.reply(404, b"", PROTOCOL_HEADERS)]
     listings = Listings(plane, "gpu")
     assert listings.with_tag("cell:1") == []
     assert [row["id"] for row in listings.unfinished()] == ["b", "a"]
-    assert len(server.seen) == n_requests
+    assert len(server.seen) == 1

@@ -13,7 +13,6 @@ from lakeshore.conformance import check, owners, rules
 from lakeshore.errors import UnknownInvocation
 from lakeshore.planes.owners import WAITS, reason_to_wait
 from lakeshore.planes.schedules import Schedule
-from lakeshore.planes.sqlite.schema import version_of
 from lakeshore.server import Options, create_app
 from lakeshore.server.namespaces import PruningStore
 from lakeshore.server.run import background
@@ -98,7 +97,7 @@ def test_pruning_for_an_owner_leaves_the_rest(store):
     assert list(store.journal_read("a topic")) == [(0, b"news")]
 
 
-def test_a_file_keeps_the_schema_of_earlier_releases_until_a_job_has_an_owner(tmp_path):
+def test_jobs_without_an_owner_are_beside_those_with_one(tmp_path):
     path = tmp_path / "store.sqlite"
     with Dispatch(path) as store, Dispatch(path) as other:
         for id in ("x1", "x2", "x3"):
@@ -110,12 +109,10 @@ def test_a_file_keeps_the_schema_of_earlier_releases_until_a_job_has_an_owner(tm
         assert (other.owners_of(["x1"]), other.jobs_ahead("x3")) == ({"x1": None}, 1)
         assert other.owner_counts() == [("q", None, 2, 1)]
         assert store.cancel_as("x3", "admin")
-        assert version_of(path).found == 4
         submit(store, "a1", "a", priority=1)
         assert other.get("a1")["owner"] == other.claim("q", "w").owner == "a"
     with Dispatch(path) as store:
         assert store.owners_of(["x1", "a1"]) == {"x1": None, "a1": "a"}
-    assert version_of(path) == (5, 5, 5, ())
 
 
 def test_the_jobs_of_a_schedule_have_its_owner(monkeypatch):

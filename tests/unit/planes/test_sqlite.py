@@ -13,7 +13,7 @@ from ulid import ULID
 
 from lakeshore import Dispatch, PlaneUnavailable
 from lakeshore.planes.contract import Submission
-from lakeshore.planes.sqlite import connection, owner_schema
+from lakeshore.planes.sqlite import connection, schema
 from lakeshore.planes.sqlite.files import FileIdentity
 from lakeshore.planes.store import engine, lists
 
@@ -26,20 +26,17 @@ ONE_WALK = {
 """The statements that may walk: they see running rows only, or stop after a fixed number of the newest."""
 
 
-def plan(plane: Dispatch, name: str, has_owners: bool = False) -> list[str]:
+def plan(plane: Dispatch, name: str) -> list[str]:
     assert plane._rows is not None
-    if has_owners:
-        owner_schema.apply(plane._rows.raw)
-    statement = owner_schema.statements(has_owners=has_owners)[name]
+    statement = schema.statements()[name]
     names = re.findall(r"(?<![:\w]):(\w+)", statement)
     rows = plane._rows.execute("EXPLAIN QUERY PLAN " + statement, dict.fromkeys(names, 1)).fetchall()
     return [str(row[3]) for row in rows]
 
 
 @pytest.mark.parametrize("name", sorted(SQL.keys() - {"schema", "moved_where", "columns", "new_owner"}))
-@pytest.mark.parametrize("has_owners", [False, True])
-def test_no_statement_walks_or_sorts_the_rows(name: str, has_owners: bool) -> None:
-    steps = plan(Dispatch(), name, has_owners)
+def test_no_statement_walks_or_sorts_the_rows(name: str) -> None:
+    steps = plan(Dispatch(), name)
     walks = [step for step in steps if re.match(r"SCAN (invocation|frame|journal|payload)\b", step)]
     assert walks == ([ONE_WALK[name]] if name in ONE_WALK else [])
     assert name in ("workers", "list_running", "list_rare", "due_namespaces", "active_queues") or not any(

@@ -22,9 +22,8 @@ def forwarding(store, names, *bases):
     return type("ThirdParty", bases, {**methods, "trusted": True, "__module__": __name__})
 
 
-@pytest.mark.parametrize("base", [Plane, BasePlane])
-def test_a_subclass_inherits_validation_and_implements_the_private_methods(store, base):
-    class Counting(forwarding(store, [*PRIVATE_METHODS, "close"], base)):
+def test_a_subclass_inherits_validation_and_implements_the_private_methods(store):
+    class Counting(forwarding(store, [*PRIVATE_METHODS, "close"], BasePlane)):
         submits = 0
 
         def submit(self, *args, **kwargs):
@@ -38,17 +37,6 @@ def test_a_subclass_inherits_validation_and_implements_the_private_methods(store
     assert plane.submit("q", b"e", id="a") == "a"
     plane.ack(plane.claim("q", "w").id, "w", result=b"r")
     assert (plane.result("a"), plane.submits) == (b"r", 2)
-
-
-def test_a_direct_subclass_of_plane_may_be_partial_and_call_super():
-    class Partial(Plane):
-        def count(self, queue, state="queued"):
-            return super().count(queue, state) + 1
-
-        def _count(self, queue, state):
-            return 6
-
-    assert Partial().count("q") == 7
 
 
 @pytest.mark.parametrize("bases", [(), (Plane,)], ids=["structural", "subclass"])

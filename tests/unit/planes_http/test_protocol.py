@@ -38,7 +38,7 @@ def test_a_name_is_one_segment_of_the_path(name):
     assert segments[6].isascii()
 
 
-def test_an_older_client_s_requests_are_read():
+def test_a_legacy_client_s_requests_are_read():
     config = {"queue": "q", "host_key": "x"}
     body = {"invocation_id": "a", "args_blob": b"e", "run_config": config, "new": 1}
     read = SUBMIT.read(body)

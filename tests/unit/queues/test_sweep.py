@@ -241,7 +241,7 @@ def test_much_is_read_in_parts(queue: SyncQueue, monkeypatch: pytest.MonkeyPatch
     assert len(found) == 7 and (found.result == 2000).all()
 
 
-def test_an_older_control_plane_is_read_job_by_job(queue: SyncQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_legacy_control_plane_is_read_job_by_job(queue: SyncQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     def newest(*_: Any, **__: Any) -> Newest:
         raise NotSupported("newest")
 

@@ -35,7 +35,7 @@ def test_an_envelope_is_read_back(prefix, key, cfg, blob):
 
 def test_the_keys_of_an_envelope_have_a_fixed_order():
     assert list(table()) == ["v", "id", "fn", "args", "kwargs", "prefix", "key", "cfg", "parent"]
-    assert table()["v"] == 1 < WIRE_VERSION  # only an envelope with content needs the newer one
+    assert table()["v"] == 1 < WIRE_VERSION
 
 
 def test_unknown_keys_are_ignored_and_missing_ones_have_defaults():
@@ -61,8 +61,8 @@ def test_other_bytes_are_refused_as_an_envelope(raw):
 
 
 def test_a_newer_version_is_refused_with_the_fix():
-    with pytest.raises(UnpackError, match=r"version 7.* 2.*[Uu]pgrade"):
-        Envelope.from_bytes(msgpack.packb({"v": 7, "whatever": 1}))
+    with pytest.raises(UnpackError, match=rf"1\.2,.* 0\.{WIRE_VERSION}\b.*[Uu]pgrade"):
+        Envelope.from_bytes(msgpack.packb({"v": 1002, "whatever": 1}))
 
 
 @pytest.mark.parametrize("name", ["id", "fn", "args", "kwargs"])

@@ -236,7 +236,7 @@ def test_a_slice_of_a_tensor_is_sent_without_its_gaps():
     assert (delivered(sent).stride(), delivered(sent).tolist()) == ((1, 3), sent.tolist())
 
 
-def test_earlier_releases_can_read_results():
+def test_a_legacy_client_can_read_results():
     torch = pytest.importorskip("torch")
     fortran = np.asfortranarray(np.arange(6).reshape(2, 3))
     assert fields(wire.pack(fortran)[3:], 3, "an array")[2] == fortran.tobytes()
@@ -244,7 +244,7 @@ def test_earlier_releases_can_read_results():
         q = SyncQueue("q", dispatch=plane)
         call = thunk(lambda: torch.ones(2, 3, requires_grad=True).t())
         new, old = q.submit(call), new_id()
-        q.submit(envelope=replace(call.__envelope__(id=old), accepts=2).to_bytes(), id=old)
+        q.submit(envelope=replace(call.__envelope__(id=old), accepts=1).to_bytes(), id=old)
         assert run_worker(q, once=True) + run_worker(q, once=True) == 2
         assert q.result(new).requires_grad
         assert plane.result(old) == wire.pack(torch.ones(3, 2))

@@ -44,10 +44,10 @@ def test_a_malformed_job_fails_at_once_and_the_next_one_runs(plane, q, drain, da
 
 
 def test_a_newer_envelope_stays_in_the_queue_with_both_versions_named(plane, q, drain):
-    inv = altered(plane, q, lambda fields: fields.update(v=3))
+    inv = altered(plane, q, lambda fields: fields.update(v=99))
     assert drain() == 1
     assert plane.get(inv)["state"] == "queued"
-    assert re.match(r"UnpackError: .*version 3\b.* 2\b", plane.get(inv)["error"])
+    assert re.match(rf"UnpackError: .*0\.99\b.* 0\.{wire.WIRE_VERSION}\b", plane.get(inv)["error"])
     assert "q.claim" not in plane.get(inv)["error"]
 
 

@@ -20,7 +20,7 @@ from lakeshore.worker.reporting.journals import Flusher, Journals
 
 
 def save(sink, value):
-    frames = list(checkpoints.frames_of(wire.pack_apart(value), 1, 0, None))
+    frames = list(checkpoints.frames_of(wire.pack_apart(value), 1, 0))
     return sink.checkpoint(frames, wait=True, is_snapshot=True)
 
 
@@ -270,7 +270,7 @@ def test_a_snapshot_and_a_checkpoint_of_the_job_itself_are_kept_apart(plane):
     plane.release("job", "w")
     second = attempt(plane)
     assert second.resume(checkpoints.read) is None
-    second.checkpoint(list(checkpoints.frames_of(wire.pack_apart("own"), 1, 0, None)), wait=True)
+    second.checkpoint(list(checkpoints.frames_of(wire.pack_apart("own"), 1, 0)), wait=True)
     plane.release("job", "w")
     third = attempt(plane)
     assert third.snapshot(checkpoints.read) is None

@@ -28,14 +28,13 @@ def test_an_invalid_number_of_ranks_is_refused(n):
             make()
 
 
-def test_options_without_ranks_have_the_pickle_of_earlier_releases():
+def test_options_load_from_the_pickle_of_earlier_releases():
     earlier = (
         b"ccopy_reg\n_reconstructor\n(clakeshore.functions.thunk\nOptions\nc__builtin__\nobject\nNtR"
         b"(lI3\naNaNaNaNaNaNab."
     )
     assert pickle.loads(earlier) == Options(retries=3)
     assert pickle.loads(earlier).ranks is None
-    assert Options(retries=3).__reduce_ex__(5)[2] == [3, *[None] * 6]
     assert pickle.loads(pickle.dumps(Options(ranks=2))).ranks == 2
 
 

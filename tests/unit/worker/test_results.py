@@ -4,7 +4,7 @@ import sqlite3
 import threading
 import weakref
 from collections import namedtuple
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import msgpack
 import pytest
@@ -137,15 +137,6 @@ def test_the_scores_outlast_a_part_that_does_not_load(q, drain):
     drain()
     with pytest.warns(UserWarning, match="replaced with text"):
         assert q.result(id) == {"score": 0.9, "model": "<not loaded: Model>"}
-
-
-def test_a_submitter_of_an_earlier_release_gets_what_it_can_load(q, drain):
-    def job():
-        yield [threading.Lock(), 1]
-
-    id = q.submit(envelope=replace(thunk(job).__envelope__(id="old"), accepts=3).to_bytes(), id="old")
-    drain()
-    assert list(q.stream(id)) == [["<not stored: lock>", 1]]
 
 
 def test_rows_of_a_query_come_back(q, drain, isolation):
