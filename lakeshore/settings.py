@@ -80,7 +80,7 @@ DESCRIPTIONS: Final = {
         "The disk space in which a durable kernel keeps earlier states for `%lakeshore undo`. The default is "
         f"{_HISTORY_BYTES // 2**30} GiB."
     ),
-    "LAKESHORE_NO_INOTIFY": "Set to `1` if the file system of a cell's directory does not support inotify.",
+    "LAKESHORE_NO_INOTIFY": "Set to `1` if the file system of a member's directory does not support inotify.",
     NO_INTERNALS: (
         "Set to `1` to keep lakeshore from using [CPython's memory](patches.md#cpythons-memory). Generators, "
         "some iterators and the order of sets are then not saved, and a note names them."
@@ -239,7 +239,7 @@ def history_bytes() -> int:
 
 
 def uses_inotify() -> bool:
-    """Return whether cells may observe files through inotify, which LAKESHORE_NO_INOTIFY forbids."""
+    """Return whether jobs may observe files through inotify, which LAKESHORE_NO_INOTIFY forbids."""
     return os.environ.get("LAKESHORE_NO_INOTIFY", "") in ("", "0")
 
 
