@@ -41,7 +41,7 @@ class Stream:
         self._n_stored = 0
         if earlier is not None:
             self._n_stored = earlier["stream"]["n_values"]
-            results.continue_from(Saved(earlier["stream"]["n_frames"], keys=None, value=None))
+            results.continue_from(Saved(earlier["stream"]["n_frames"], value=None))
         namespace[YIELDED] = Yielded()
 
     @property
