@@ -189,7 +189,7 @@ class _PartsPickler(VariablePickler):
     def _reduce_part(self, obj: Any) -> Any:
         if LINKING.for_class(type(obj)) is not None:
             self.linkable[id(obj)] = obj
-        if not columns.has_objects(obj) or self.table.is_for_old_kernel or self.table.is_for_save:
+        if not columns.has_objects(obj) or self.table.is_for_save:
             return super().reducer_override(obj)
         if (view := self._reduce_object_view(obj)) is not None:
             return view
