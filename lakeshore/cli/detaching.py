@@ -19,7 +19,7 @@ from lakeshore.notebook import detached_workers
 from lakeshore.notebook.planes import impatient
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import open_plane
-from lakeshore.planes.personal import is_personal_worker
+from lakeshore.planes.personal import member_of
 from lakeshore.worker import record
 from lakeshore.worker.detached import Detached, cut_log
 from lakeshore.worker.logged_jobs import LoggedJobs, announces_worker
@@ -50,7 +50,7 @@ def detach(sharing: Sharing, arguments: Sequence[str], typed: Sequence[str]) -> 
         plane = daemon.open_file(flags.file, environment.namespace)
     with contextlib.closing(plane):
         with contextlib.suppress(PlaneUnavailable):  # a wrong token must not leave workers that are exiting
-            is_personal_worker(impatient(plane))
+            member_of(impatient(plane))
         began = time.time()
         process = detached_workers.start(plane, flags.queue, root=None, allow_pickled=False, supervised=words)
         is_new = process.record.started_at >= began

@@ -42,8 +42,6 @@ _REPR.maxstring = _REPR.maxother = _REPR.maxlong = _TEXT_CHARACTERS
 class _ResultPickler(Pickler):
     """Also records the names of by-value classes, so that a reader that has the original class uses it."""
 
-    is_for_any_release = True
-
     def reducer_override(self, obj: Any) -> Any:
         return self.reduce_named(obj) or super().reducer_override(obj)
 

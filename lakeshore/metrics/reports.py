@@ -1,6 +1,6 @@
 """The values in a job's progress journal, and how to read them. This is a stored format.
 
-Every value has the keys ``done``, ``total`` and ``note``, which are all that earlier releases wrote and read.
+Every value has the keys ``done``, ``total`` and ``note``, which are all that the oldest journals have.
 ``done`` is None if there is no progress. Each commit ends with a *status*, so a reader of many jobs needs
 only the last frames. A status may also have these keys:
 
@@ -17,7 +17,7 @@ only the last frames. A status may also have these keys:
 Four other values may precede a status. The key that marks them comes first:
 
 - ``{"points": pieces, "groups": groups}``: the new points. A piece is ``[key, axis, data, is_whole]``. The
-  groups of each piece are in a separate list, which earlier releases neither write nor read. See
+  groups of each piece are in a separate list, which the oldest journals lack. See
   `lakeshore.metrics.pieces`.
 - ``{"outline": pieces, "groups": groups}``: a coarse version of each whole curve, for readers of many jobs.
 - ``{"saved": tag, "curves": positions}``: where the curves stood when the checkpoint with this tag was saved.
@@ -46,7 +46,7 @@ _WAITING_BYTES: Final = 700
 _SMALL_BYTES: Final = 3800
 """The room for metrics in a status or an outline. `BasePlane.newest` omits frames above 4,096 bytes."""
 _LARGE_BYTES: Final = 512 * 1024
-"""The room in any other value. It must fit into one frame, since earlier releases read frames singly."""
+"""The room in any other value. It must fit into one frame, since frames are read singly."""
 _USAGE_TYPES: Final = frozenset({int, float, bool, type(None)})
 _Entry = TypeVar("_Entry", bound=Sequence[Any])
 

@@ -11,13 +11,13 @@ from lakeshore.notebook.planes import impatient
 from lakeshore.operations.mismatch import described_workers
 from lakeshore.operations.takers import Takers
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.personal import is_personal_worker, member_of, own_worker_command
+from lakeshore.planes.personal import member_of, own_worker_command
 
 
 def is_personal(plane: Plane) -> bool:
     """Return whether a plane's workers are personal ones, or False while the plane is unavailable."""
     with contextlib.suppress(PlaneUnavailable):  # the worker waits for the plane
-        return is_personal_worker(impatient(plane))
+        return member_of(impatient(plane)) is not None
     return False
 
 

@@ -76,7 +76,7 @@ def make_function(
 def _starting_from(states: Mapping[str, Any]) -> Callable[..., Any]:
     """Wrap `start` so that it applies these random generator states, and restores the old ones afterwards.
 
-    The wrapper is a local function, so it is pickled by value and older workers can run the cell.
+    The wrapper is a local function, so it is pickled by value, together with the states.
     """
     kernel = os.getpid(), _PROCESS_TOKEN
 

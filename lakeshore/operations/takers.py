@@ -11,7 +11,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.hosted import Destination
-from lakeshore.planes.personal import allows_personal_workers, member_of, own_worker_advice, owner_of_worker
+from lakeshore.planes.personal import member_of, own_worker_advice, owner_of_worker
 from lakeshore.planes.requirements import worker_advice
 from lakeshore.planes.workers import DescribedWorker
 
@@ -43,7 +43,7 @@ class Takers(NamedTuple):
     def destinations(self, plane: Plane, queue: str, workers: Iterable[DescribedWorker]) -> list[Destination]:
         """Return the takers among `workers` as places where jobs run, with the advice for the caller."""
         workers = [worker for worker in workers if self.include(worker.worker_id)]
-        if not self.has_own and self.owner == member_of(plane) and allows_personal_workers(plane):
+        if not self.has_own and self.owner is not None and self.owner == member_of(plane):
             return [_shared_destination(worker, queue) for worker in workers]
         return [Destination(f"worker {each.worker_id}", each.inventory, worker_advice) for each in workers]
 

@@ -7,7 +7,6 @@ import shutil
 from collections.abc import Mapping
 from typing import Any
 
-from lakeshore.errors import NotSupported
 from lakeshore.planes.contract import Plane
 
 
@@ -15,24 +14,6 @@ def member_of(plane: Plane) -> str | None:
     """Return the user whose jobs alone a plane's workers get, or None if they get all jobs."""
     ask = getattr(plane, "_member_name", None)
     return None if ask is None else ask()
-
-
-def allows_personal_workers(plane: Plane) -> bool:
-    """Return whether a plane is the client of a member, whose server accepts that member's workers."""
-    ask = getattr(plane, "_allows_personal_workers", None)
-    return ask is not None and bool(ask())
-
-
-def is_personal_worker(plane: Plane) -> bool:
-    """Return whether a plane's workers are personal ones. Raise `NotSupported` if its server refuses them."""
-    if member_of(plane) is None:
-        return False
-    if not allows_personal_workers(plane):
-        raise NotSupported(
-            "the control plane is too old to accept workers with a personal token, so ask its admin to "
-            "upgrade it to lakeshore 0.6, or to start a worker."
-        )
-    return True
 
 
 def owner_of_worker(worker: Mapping[str, Any]) -> str | None:

@@ -86,7 +86,7 @@ class Schedule:
     owner: str | None = None
 
     def __post_init__(self) -> None:
-        if _is_new(self):  # store the standard form, which older workers can read too
+        if _is_new(self):
             object.__setattr__(self, "cron", standard_expression(self.cron))
             object.__setattr__(self, "tz", standard_zone(self.tz))
 

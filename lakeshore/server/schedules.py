@@ -1,7 +1,7 @@
 """The schedules of a namespace as one caller sees them.
 
 Each user has separate names. The schedule ``nightly`` of alice is stored as ``alice/nightly``, which is its
-name for everyone else. The server translates the names, so that clients of earlier releases have them too.
+name for everyone else. The server translates the names.
 """
 
 from __future__ import annotations

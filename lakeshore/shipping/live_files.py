@@ -34,10 +34,7 @@ _NOTICE_SECONDS: Final = 6.0
 _SILENCE_SECONDS: Final = 12 * live_requests.WORKING_SECONDS
 _LOOK_SECONDS: Final = 1.0
 _CLEAN_UP_SECONDS: Final = 2.0
-_NO_ANSWER: Final = (
-    "is running, but its worker does not answer. The worker has stopped, or has an older version of "
-    "lakeshore, which stores files only when their job ends"
-)
+_NO_ANSWER: Final = "is running, but its worker does not answer. The worker may have stopped"
 
 
 class OutOfReach(Exception):

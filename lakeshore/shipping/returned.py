@@ -111,7 +111,7 @@ class Returned:
         self._file = _folder() / f"{short_id(str(project))}.json"
         self.results = {name: _Result(Origin(*origin), state) for name, (origin, state) in _read(self._file)}
         self._unsaved: dict[str, _Result] = {}
-        self._former_file = self._file.with_suffix(".former")  # earlier releases read the other file too
+        self._former_file = self._file.with_suffix(".former")
         self._replaced: list[tuple[str, Origin]] = []
 
     def is_unchanged(self, name: str, *, on: str | None = None) -> bool:

@@ -1,6 +1,6 @@
 """The files that go with the job of a personal token, in case its worker cannot use the job's directory.
 
-Only the worker knows whether it can. If so, it ignores these *standby* files, as earlier releases always do.
+Only the worker knows whether it can. If so, it ignores these *standby* files.
 Otherwise the job gets them in its own tree. See `lakeshore.worker.running.owner_workspace`.
 """
 

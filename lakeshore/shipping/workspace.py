@@ -285,8 +285,7 @@ def _fail_if_lacking(job: HostedJob, unsent: UnsentFiles) -> None:
     error = unsent.error()
     if error is not None:
         if not job.options.get("is_call"):
-            # Earlier releases take a report without `found` for that of the written files.
-            job.report(WorkspaceReport(found=[], missing=sorted(filter(is_usable_path, unsent.missing))))
+            job.report(WorkspaceReport(missing=sorted(filter(is_usable_path, unsent.missing))))
         raise error
 
 

@@ -155,8 +155,7 @@ class Split:
     is_possible : callable
         Returns whether content can be stored. Called only if there is a large part.
     folder : callable, optional
-        Returns where this machine has the store's content. If it is given, parts are stored as `pieces`,
-        which earlier releases cannot read.
+        Returns where this machine has the store's content. If it is given, parts are stored as `pieces`.
 
     Attributes
     ----------

@@ -151,7 +151,7 @@ def names_in(recipes: Iterable[Recipe]) -> list[str]:
 
 
 def is_plain_recipe(recipe: Recipe) -> bool:
-    """Return whether a recipe is just one content, which is all that earlier releases can read."""
+    """Return whether a recipe is just one content, which needs no assembly."""
     return len(recipe) == 1 and len(names_in([recipe])) == 1
 
 

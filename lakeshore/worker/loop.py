@@ -439,7 +439,7 @@ class Worker:
         """Ask the control plane whether this is a personal worker, which may trust its owner's pickles."""
         from lakeshore.planes import personal  # only needed with a control plane
 
-        if not personal.is_personal_worker(self._quick_plane):
+        if personal.member_of(self._quick_plane) is None:
             return
         is_allowed = self.options.allow_pickled is not False
         self.rules = replace(self.rules, is_personal=True, allow_pickled=is_allowed)

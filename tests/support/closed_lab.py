@@ -27,10 +27,10 @@ def wait_for(name):
 class ClosedLab(Lab):
     """Cells and their jobs can call ``signal(name)`` and ``wait_for(name)``. Names are per project."""
 
-    def worker(self, queue="gpu", env=None):
+    def worker(self, queue="gpu"):
         words = ["worker", "start", "--queue", queue, "--allow-pickled", "--grace", "1"]
         command = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", *CLI, *words]
-        variables = os.environ | self.env("service") | {"HOME": str(self.home("service"))} | (env or {})
+        variables = os.environ | self.env("service") | {"HOME": str(self.home("service"))}
         self.processes.append(subprocess.Popen(command, env=variables, cwd=self.home("service")))
         return self.processes[-1]
 
@@ -45,9 +45,9 @@ class ClosedLab(Lab):
 
 
 @contextlib.contextmanager
-def closed_lab(root, env=None):
-    """Yield a lab with a server, whose environment `env` extends, and one worker."""
+def closed_lab(root):
+    """Yield a lab with a server and one worker."""
     with pytest.MonkeyPatch.context() as patch, contextlib.closing(ClosedLab(root, patch)) as lab:
-        lab.serve(env)
+        lab.serve()
         lab.worker()
         yield lab

@@ -37,11 +37,11 @@ def read(name):
 RUN = "%%lakeshore run gpu --allow-pickled"
 
 
-def start_worker(lab, queue="gpu", env=None):
+def start_worker(lab, queue="gpu"):
     """Start a worker that cannot enter the members' projects."""
     command = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", *CLI, "worker", "start"]
     options = ["--queue", queue, "--allow-pickled", "--grace", "1"]
-    variables = os.environ | lab.env("service") | (env or {})
+    variables = os.environ | lab.env("service")
     lab.processes.append(subprocess.Popen([*command, *options], env=variables, cwd=lab.home("service")))
     return lab.processes[-1]
 

@@ -20,7 +20,6 @@ class _Caller(NamedTuple):
     knows_owners: bool
     user: str | None = None
     is_member: bool = False
-    may_start_workers: bool = False
     former: str | None = None
     """The hashes of the replaced tokens, which change when the client reads a new token from its file."""
 
@@ -41,9 +40,6 @@ class HttpOwners(HttpBase):
 
     def _member_name(self) -> str | None:
         return None if self._may_change(None) else self.token_user()
-
-    def _allows_personal_workers(self) -> bool:
-        return self._member_name() is not None and self._ask_caller().may_start_workers
 
     def check_fair_order(self) -> None:
         """Raise `NotSupported` if the server lacks the claim order "fair"."""
@@ -75,7 +71,6 @@ class HttpOwners(HttpBase):
                 response = self._request("token_user", protocol.CALLER).body
                 user = self._client.read_field("token_user", response, "user", str, None)
                 caller = _Caller(True, user, bool(response.get("is_member")))
-                caller = caller._replace(may_start_workers=bool(response.get("may_start_workers")))
             except NotSupported:
                 caller = _Caller(False)
             _callers[self._client.connection] = caller._replace(former=former)

@@ -184,8 +184,7 @@ def tree_for(swept: SweptJob, home: Path, sent: Iterable[str] = ()) -> Tree:
         if job.record.state == "new":
             job.record.undone = undone_in(swept, tree.entries)
         tree.build()
-    # Earlier releases take a report without `found` for that of the written files.
-    swept.report(WorkspaceReport(found=[], area=os.fsencode(area.path)))
+    swept.report(WorkspaceReport(area=os.fsencode(area.path)))
     for note in taken.notes():
         swept.note(note)
     return tree

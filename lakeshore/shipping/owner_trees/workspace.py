@@ -203,8 +203,7 @@ class TreeWorkspace(Workspace):
         if self._is_reported:
             self._report_start()
         if self.job.swept is not None:
-            # Earlier releases take a report without `found` for that of the written files.
-            self.job.report(WorkspaceReport(found=[], area=os.fsencode(self._attempt.area.path)))
+            self.job.report(WorkspaceReport(area=os.fsencode(self._attempt.area.path)))
         return self._in_tree()
 
     @contextlib.contextmanager

@@ -5,16 +5,19 @@ It runs in an interpreter that has its package: this one, or the one that LEGACY
 
 from __future__ import annotations
 
+import datetime
 import importlib.util
 import json
+import math
 import os
 import subprocess
 import sys
 from pathlib import Path
 
+import msgpack
 import pytest
 
-from lakeshore import Dispatch
+from lakeshore import Dispatch, SyncQueue, run_worker, thunk
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 from lakeshore.server.tokens import EVERYWHERE, Tokens
@@ -34,6 +37,30 @@ def interpreter() -> str:
                 "no dreamlake-lakeshore here: install it, or set LEGACY_PYTHON to a Python that has it"
             )
     return named or sys.executable
+
+
+OTHER_SIDE = """
+import sys
+from dreamlake.lakeshore import HttpDispatch, SyncQueue, run_worker, thunk
+q = SyncQueue("ours", dispatch=HttpDispatch(sys.argv[1]))
+print(sum(run_worker(q, once=True, allow_pickled=True) for _ in range(4)))
+print(SyncQueue("theirs", dispatch=HttpDispatch(sys.argv[1])).submit(thunk(lambda n: bytes(n), 5_000_000)))
+"""
+
+
+def test_plain_calls_cross_between_the_two_packages(tmp_path: Path) -> None:
+    python = interpreter()
+    with Dispatch(tmp_path / "d.sqlite") as plane, background(create_app(plane, Options(auth=False))) as url:
+        q = SyncQueue("ours", dispatch=plane)
+        left = q.submit(thunk(repr, datetime.date(2020, 1, 2)))
+        plain = [q.submit(thunk(math.hypot, 3, 4)), q.submit(thunk(lambda x: math.sqrt(x), 25))]
+        n_jobs, theirs = subprocess.check_output(
+            [python, "-c", OTHER_SIDE, url], cwd=tmp_path, text=True
+        ).split()
+        assert (n_jobs, [q.result(id, timeout=0) for id in plain]) == ("2", [5.0, 5.0])
+        assert (q.status(left)["attempt"], q.why(left).cause) == (0, "old_workers")
+        assert run_worker(SyncQueue("theirs", dispatch=plane), once=True, retries=0) == 1
+        assert msgpack.unpackb(plane.result(theirs, timeout=0)) == bytes(5_000_000)
 
 
 @pytest.mark.parametrize("auth", [False, True], ids=["no-auth", "token"])

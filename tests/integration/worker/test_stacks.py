@@ -214,7 +214,7 @@ def test_a_job_that_stays_in_place_stores_its_stack_once(q, gate):
 
 def test_a_job_without_reports_gets_an_explanation(q):
     job = q.submit(thunk(pow, 2, 3))
-    q.plane.claim("gpu", "an-old-worker")
-    assert "may have an older version" in stack_text(q.plane, job)
+    q.plane.claim("gpu", "a-silent-worker")
+    assert "has reported no stack" in stack_text(q.plane, job)
     with pytest.raises(UnknownInvocation):
         stack_text(q.plane, "0" * 26)

@@ -67,7 +67,7 @@ def path(tmp_path):
     return path
 
 
-@pytest.mark.parametrize("name", ["visitors", "owner_turn", "moving", "Frames", "tbl_name"])
+@pytest.mark.parametrize("name", ["visitors", "moving", "Frames", "tbl_name"])
 def test_a_store_still_opens_after_another_program_has_added_a_table(path, name):
     with other_program(path) as db:
         db.execute(f"CREATE TABLE {name} (name TEXT)")
