@@ -182,5 +182,6 @@ def test_a_job_below_set_up_calls_is_reused_after_a_restart(tmp_path, home):
     with lab.kernel(tmp_path / "project", home) as kernel:
         first = kernel.literal(*cells)
         kernel.restart()
+        kernel.reuses = True
         assert kernel.literal("%load_ext lakeshore", *cells) == first
     assert first[1] == 6
