@@ -71,19 +71,16 @@ NOT_IN_GATE = (
     "tests/released/test_upgrade.py",
     "tests/repository/test_docs.py",
     # `run`, the durable kernel, hosts and the web page.
-    *(
-        f"tests/browser/test_{name}"
-        for name in ("background", "compare", "firefox", "grid", "kernel", "page")
-    ),
-    *(f"tests/browser/test_{name}" for name in ("reopen", "return", "run", "shell")),
+    *(f"tests/browser/test_{name}" for name in ("background", "compare", "firefox", "grid", "kernel")),
+    *(f"tests/browser/test_{name}" for name in ("page", "reopen", "return", "run", "shell")),
     *(
         f"tests/notebook/test_{name}"
         for name in (
             *("background", "changed_data", "compare", "connect", "devices", "freeing", "gpu_process"),
             *("grid", "held", "inspect.py", "integration_example", "large_containers", "last_sweep"),
-            *("library_set_up", "lookups", "moved_project", "new_host_name"),
-            *("own_modules", "platforms", "plot_hint", "previous_jobs", "restarted_files"),
-            *("resume", "run", "stopping", "string_hashes", "unloadable", "verified_files"),
+            *("library_set_up", "lookups", "moved_project", "new_host_name", "own_modules", "platforms"),
+            *("plot_hint", "previous_jobs", "restarted_files", "resume", "reuse_question", "run"),
+            *("stopping", "string_hashes", "unloadable", "verified_files"),
         )
     ),
 )

@@ -39,6 +39,14 @@ def test_files_that_are_named_after_the_main_path_are_in_the_gate():
     assert [file for file in named if not suites.includes("gate", file)] == []
 
 
+def test_no_whole_test_of_the_main_path_is_left_to_the_long_form():
+    """Only further seeds and sizes, and repetitions with another plane, worker or front end, belong there."""
+    marker = re.compile(r"^(@|pytestmark = .*)pytest\.mark\.long", re.MULTILINE)
+    marked = [file for file in FILES if marker.search((ROOT / file).read_text("utf-8"))]
+    assert marked
+    assert [file for file in marked if suites.includes("main", file)] == []
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("option", ["--suite=hosts", "--without-suite=gate"])
 def test_pytest_selects_the_files_of_a_suite(option):
