@@ -226,7 +226,7 @@ class _Client(NotebookClient):  # type: ignore[misc]
         data = self._file()
         self._save_at = time.monotonic() + max(SAVE_EVERY, len(data) / SAVED_A_SECOND)
         # Use attempt 0: a retry starts from the top, so this checkpoint must not count as progress.
-        self.sink.checkpoint(list(checkpoints.frames_of(wire.pack_apart(data), 0, 0, None)))
+        self.sink.checkpoint(list(checkpoints.frames_of(wire.pack_apart(data), 0, 0)))
 
     def _file(self) -> bytes:
         """Serialize the notebook, merging consecutive stream outputs and dropping overwritten lines."""

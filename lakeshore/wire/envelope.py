@@ -117,8 +117,9 @@ class Envelope:
         """Return whether this is a plain call that lakeshore has packed."""
         if self.accepts != ACCEPTS or self.content:
             return False
-        args = b"".join(self.args.whole()) if type(self.args) is Packed else self.args
-        return is_plain_call(self.fn, self.cfg, args, self.kwargs)
+        args: Any = self.args
+        packed = b"".join(args.whole()) if type(args) is Packed else args
+        return is_plain_call(self.fn, self.cfg, packed, self.kwargs)
 
     @classmethod
     def from_bytes(cls, data: bytes, *, copy: bool = True) -> Envelope:

@@ -180,7 +180,7 @@ class Writer:
 
     def commit(self, snapshot: Snapshot) -> None:
         """Make a snapshot the job's checkpoint."""
-        frames = checkpoints.frames_of(wire.pack_apart({_KEY: snapshot}), self._attempt, 0, [])
+        frames = checkpoints.frames_of(wire.pack_apart({_KEY: snapshot}), self._attempt, 0)
         is_stored = self._sink.checkpoint(list(frames), wait=True, is_snapshot=True)
         if is_stored:
             self._contents = contents_of(snapshot)
