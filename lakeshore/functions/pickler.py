@@ -151,8 +151,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """
 
     dispatch_table = cloudpickle.Pickler.dispatch_table.new_child(reducers.BY_TYPE)
-    is_for_any_release = False
-    """Whether earlier releases must be able to load the pickle."""
+    keeps_containers = False
+    """Whether large containers stay inside the pickle, instead of getting their own."""
     is_for_variables = False
     """Whether the pickle may name the user's modules."""
     evaluates_annotations = False
@@ -362,7 +362,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             finer, data = self._in_parts(value, memo)
         except Entangled:
             finer, data = self._in_parts(value, None)
-        if len(data) >= LARGE // 2 and not self.is_for_any_release:
+        if len(data) >= LARGE // 2 and not self.keeps_containers:
             with contextlib.suppress(Exception):  # the search reads users' objects, and only saves space
                 finer, data = self._in_parts(value, memo, heavy_branches(value))
         return finer, *bundles.bundled(data, finer.buffers)
@@ -382,7 +382,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         finer = self.fresh(file, self._label, splits=self._splits, least_bytes=_BUNDLED_BYTES)
         assert finer._buffer_callback is not None
         dumper: pickle.Pickler = finer
-        if not self.is_for_any_release:
+        if not self.keeps_containers:
             dumper = SeparatingPickler(file, finer, finer._buffer_callback, memo, branches)
         try:
             with panics.AsErrors():

@@ -71,6 +71,7 @@ def add_run(p: Parser) -> None:
         help="with --grid, run all jobs in the notebook's directory itself, so that each finds and may "
         "replace the files of the others",
     )
+    p.refuse("--repeat-effects", "A sweep repeats no earlier statement, so move those into its cell")
     p.refuse("--detach", "To go on working while the cell runs, use --background")
     p.refuse("--wait", "The cell waits for its job, unless you add --background")
     p.refuse("--gpu", GPU_ADVICE)

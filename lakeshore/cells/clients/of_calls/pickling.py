@@ -86,7 +86,7 @@ class ClientPickler(Pickler):
         As in `VariablePickler`.
     """
 
-    is_for_any_release = True  # the pickles of separate containers would bypass `persistent_id`
+    keeps_containers = True  # the pickles of separate containers would bypass `persistent_id`
 
     def __init__(self, *args: Any, rules: Rules, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
