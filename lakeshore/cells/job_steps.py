@@ -96,7 +96,6 @@ def run_steps(parts: list[Any], cell: Cell, result: str | None, sink: Sink) -> A
         shell = job_shell()
         with shell.fresh_names() as namespace, recording(shell, is_kernel=False):
             table = Table(namespace, shares_files=_is_beside_kernel(cell))
-            table.is_for_old_kernel = "resident" not in cell
             sink.on_deletion(partial(_free_deleted, table_of([], table)))
             variables = JobVariables(
                 live_objects.current, request, table, run.invocation_id or "", sink.content.open
@@ -377,8 +376,7 @@ def _execute(
         others[MODULES] = returned_modules
     notes += modules.notes()
     others |= _value_and_error(shell, cell, error)
-    # A kernel of an earlier release cannot assemble content from pieces.
-    split = Split(sink.content.is_possible, sink.content.folder if "resident" in cell else None)
+    split = Split(sink.content.is_possible, sink.content.folder)
     with without_collections():
         ending, parcel = variables.finish(others, cell["count"], sink.holder, split)
     has_stored_groups = any(group["index"] is not None for group in ending["resided"]["groups"])

@@ -1,7 +1,7 @@
 """The description of a cell that a kernel stores with its job, as the argument `cell` of `run_cell`.
 
-Jobs stay in a store across upgrades, and workers of earlier releases read them too. The values are therefore
-plain dicts and lists. A named tuple is stored as a list, since the wire format keeps tuples distinct.
+Jobs stay in a store across upgrades, so the values are plain dicts and lists, and a stored one may lack a
+later field. A named tuple is stored as a list, since the wire format keeps tuples distinct.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 FORMAT: Final = 2
 """The version of the data format that a kernel and a cell's job exchange."""
 HELD_FORMAT: Final = 3
-"""The version if the data has held groups, so that earlier releases refuse it instead of ignoring them."""
+"""The version if the data has held groups."""
 REPLAY_FORMAT: Final = 4
-"""The version if the cell has a `Replay`, for the same reason."""
+"""The version if the cell has a `Replay`."""
 FORMATS: Final = (FORMAT, HELD_FORMAT, REPLAY_FORMAT)
 
 
@@ -205,7 +205,7 @@ class Cell(TypedDict):
     modules : dict
         A `SentModule` for the user's modules. Beside the kernel, it only replaces a file that was edited.
     editable : dict
-        The same for editable packages, which earlier releases must not import again. Old kernels omit it.
+        The same for editable packages. Old kernels omit it.
     editable_libraries : dict
         The `version_of` each editable library that the cell uses. Old kernels omit it too.
     unsent_modules : list of str

@@ -158,7 +158,7 @@ class WorkspaceReport(TypedDict, total=False):
 
 
 class KeysReport(TypedDict):
-    """Pairs of an encoded key and its size. The empty ``output`` makes earlier releases ignore the value.
+    """Pairs of an encoded key and its size.
 
     Old workers omit the job's encoded ``root`` and ``ledger``, and the ``times`` of the files in nanoseconds.
     """
@@ -166,7 +166,6 @@ class KeysReport(TypedDict):
     keys: list[list[Any]]
     more: int
     is_uploaded: bool
-    output: list[Any]
     root: NotRequired[bytes]
     ledger: NotRequired[bytes]
     times: NotRequired[list[int]]
@@ -245,18 +244,18 @@ def files_frames(machine: str, uses: Mapping[str, FileUse]) -> list[bytes]:
 
 
 def hardware_frames(hardware: Hardware) -> list[bytes]:
-    """Return the frames that report where a job runs. Earlier releases see only the empty ``output``."""
-    return wire.value_frames({"hardware": hardware, "output": []})
+    """Return the frames that report where a job runs."""
+    return wire.value_frames({"hardware": hardware})
 
 
 def modules_frames(names: list[str]) -> list[bytes]:
-    """Return the frames that report the use of modules. Earlier releases see only the empty ``output``."""
-    return wire.value_frames({"modules": names, "output": []})
+    """Return the frames that report the use of modules."""
+    return wire.value_frames({"modules": names})
 
 
 def saving_frames(report: SavingReport) -> list[bytes]:
-    """Return the frames that report a job's snapshots. Earlier releases see only the empty ``output``."""
-    return wire.value_frames({"saving": report, "output": []})
+    """Return the frames that report a job's snapshots."""
+    return wire.value_frames({"saving": report})
 
 
 def workspace_frames(report: WorkspaceReport) -> list[bytes]:
@@ -405,7 +404,7 @@ class StoredFacts:
             self._take_files(value)
         elif "workspace" in value:
             self._take_workspace(value["workspace"])
-        elif "keys" in value:  # before "output", which this value also has
+        elif "keys" in value:  # before "output", which stored values of these kinds may also have
             self._take_keys(value)
         elif "replaced" in value:  # likewise
             self.replaced = {os.fsdecode(path): PortableVersion(*rest) for path, *rest in value["replaced"]}

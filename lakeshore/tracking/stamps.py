@@ -174,6 +174,7 @@ class FileUse(NamedTuple):
 
     kind: UseKind
     stamp: Stamp | None = None
+    period: tuple[int, int] = (0, 0)  # unused, but stored snapshots have their fields by position
 
     def to_stored(self) -> Any:
         """Return the stored form. It contains lists, because the wire format keeps tuples distinct."""

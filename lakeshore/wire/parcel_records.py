@@ -20,7 +20,7 @@ class Kind(enum.Enum):
 
     VARIABLE = ""
     BESIDE = "beside:"
-    """A variable that is stored with a job, but that the job itself does not load."""
+    """In stored jobs only: a variable that the job itself does not load."""
     MODULE = "module:"
     """One of the user's modules, with its state."""
     SETTING = "setting:"

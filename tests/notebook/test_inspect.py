@@ -112,7 +112,7 @@ def test_a_cell_warns_of_a_second_job_if_a_loaded_variable_was_changed(k):
     interrupted(k, RUN + TRAINING + "\ndone = True")
     k.ok("first = _lakeshore", "%lakeshore load first --now", "model.clear(); model.append(-1)")
     seen = k.run(RUN + TRAINING + "\ndone = True", then=(k.folder / "go").touch, once="a new job")
-    assert "inputs differ: `model`" in seen.text
+    assert "differ now: `model`" in seen.text
     assert k.ok("model[:2]") == "[-1, 0]"
 
 

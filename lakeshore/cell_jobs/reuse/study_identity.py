@@ -118,7 +118,7 @@ def _package(name: str) -> object:
             sources.append(Path(place))
     stamps = [stamp_of(str(source), hashed_bytes=math.inf) for source in sorted(sources)]
     files = libraries.version_of(name), [[stamp.digest] if stamp else [] for stamp in stamps]
-    # Earlier releases may have run outdated code, so even an empty list must give another key than theirs.
+    # Stored keys have this list even if it is empty.
     return (*files, list(_differences_from_files(name))) if is_editable(name) else files
 
 

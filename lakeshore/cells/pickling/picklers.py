@@ -158,7 +158,7 @@ class VariablePickler(Pickler):
         """Return the number of an object of the table, or a bulk; called by the pickler for each object."""
         kind = type(obj)
         if kind is float:  # a NaN is only ever found by its identity
-            return None if obj == obj or self.table.is_for_old_kernel else _module_of_nan(obj)
+            return None if obj == obj else _module_of_nan(obj)
         if kind is int or obj is None or kind is bool or (kind is str and len(obj) < LONG_TEXT):
             return None
         key = id(obj)
@@ -642,7 +642,7 @@ class Probe(VariablePickler):
         self.arrays: list[Any] = []
         self.numbered: set[int] = set()
         self._attributes: set[int] = set()
-        self._reads_bulks = hasher is not None and not table.is_for_old_kernel
+        self._reads_bulks = hasher is not None
 
     @property
     def digest(self) -> bytes:

@@ -6,7 +6,6 @@ Python's writes are seen in advance, so the job gets a copy first. Those of prog
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
@@ -17,7 +16,6 @@ from lakeshore.shipping.own_folders.writes import Writes
 from lakeshore.shipping.owner_trees.tree import OwnerTree
 from lakeshore.shipping.returned import state_of
 from lakeshore.tracking import accesses, inotify
-from lakeshore.tracking.inotify import Inotify
 
 _COPIED_BYTES: Final = 1024 * 1024 * 1024
 _PER_FILE_BYTES: Final = 1024 * 1024
@@ -81,18 +79,12 @@ class OwnerWrites(Writes):
         super()._remove(path, is_tree=is_tree)
 
 
-@functools.cache
-def _inotify(pid: int) -> Inotify | None:
-    """Return a second instance for a process, since a cell's observer clears the usual one."""
-    return inotify.of_process.__wrapped__()
-
-
 @contextlib.contextmanager
 def noting_opened(tree: OwnerTree) -> Iterator[None]:
     """Find `tree.opened` for the block. A directory only gets the events for its own link to a file."""
     pid = os.getpid()
     folders = {name.rpartition("/")[0] for name, entry in tree.entries.items() if entry.kind == "link"}
-    source = _inotify(pid) if 0 < len(folders) <= _MOST_FOLDERS and settings.uses_inotify() else None
+    source = inotify.of_process() if 0 < len(folders) <= _MOST_FOLDERS and settings.uses_inotify() else None
     if source is None:
         yield
         return
