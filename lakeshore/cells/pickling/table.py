@@ -73,8 +73,6 @@ class Table:
         of the user's modules count by their names.
     guessed_modules : set of str
         Those that a cell gets only on a guess, and therefore without the places that may be credentials.
-    is_for_old_kernel : bool
-        Whether the other process is of a release that can load neither bulks nor the `named_nans`.
     is_for_one_pass : bool
         Whether a reducer may add a view to `unshared` instead of copying an array.
     shares_files : bool
@@ -108,7 +106,6 @@ class Table:
         self.summaries: dict[int, tuple[Any, ...]] = {}
         self.is_for_call = False
         self.guessed_modules: set[str] = set()
-        self.is_for_old_kernel = False
         self.is_for_one_pass = False
         self.ordinary: set[type] = set()
         self.slotted: dict[type, list[str]] = {}
