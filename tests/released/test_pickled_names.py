@@ -4,12 +4,13 @@ A queued job, a result or a stored variable cannot be loaded without these names
 pickle starts to refer to it, and never remove one. To move one, add a row to `lakeshore.stored_names`.
 """
 
+import json
 import pickle
 import subprocess
 import sys
 
 import pytest
-from released.releases import ROOT
+from released.releases import PINNED, ROOT
 
 from lakeshore.stored_names import MOVES
 
@@ -159,6 +160,8 @@ LOOKED_UP = {
     "notebook_jobs.relay": "attach",  # by the start-up file of a notebook job's kernel
     "planes.workers": "exists",  # the earlier name of `identity.exists`
 }
+FIELDS = json.loads((PINNED / "pickled_fields.json").read_text("utf-8"))
+"""The fields that stored instances have, of those classes above that are named tuples or have slots."""
 
 
 def pairs(table):
@@ -181,6 +184,16 @@ def test_a_pickle_finds_it_and_it_can_be_pickled_again(module, name):
 @pytest.mark.parametrize(("module", "name"), pairs(LOOKED_UP))
 def test_code_finds_it(module, name):
     assert loaded(module, name) is not None
+
+
+@pytest.mark.parametrize("name", FIELDS)
+def test_a_class_still_takes_the_fields_of_its_stored_instances(name):
+    kind, stored = loaded(*f"lakeshore.{name}".split(":")), tuple(FIELDS[name].split())
+    if issubclass(kind, tuple):  # it is pickled by position, so a new field needs a default
+        assert kind._fields[: len(stored)] == stored
+        assert set(kind._fields[len(stored) :]) <= set(kind._field_defaults)
+    else:
+        assert set(stored) <= set(kind.__slots__)
 
 
 def test_the_table_only_moves_listed_names():
