@@ -285,10 +285,12 @@ class HttpClient:
 
     def check_readable(self, verb: str, envelopes: Iterable[bytes]) -> None:
         """Raise `DispatchError` if the server would store jobs without knowing their content and limits."""
-        is_plain = all(version_in(envelope) < WIRE_VERSION for envelope in envelopes)
-        if is_plain or run(self.is_legacy(self.blocking, verb)) or not self.is_outdated:
+        if all(version_in(envelope) < WIRE_VERSION for envelope in envelopes):
             return
-        self.legacy = None  # ask again, since the server may be upgraded before the next try
+        if self.is_outdated:
+            self.legacy = None  # ask again, since the server may have been upgraded
+        if run(self.is_legacy(self.blocking, verb)) or not self.is_outdated:
+            return
         raise DispatchError(
             f"cannot use {self.address.url}: the server runs lakeshore 0.6 or earlier, but this is lakeshore "
             f"{__version__}, so upgrade the server with `{UPGRADE}`.",
