@@ -70,6 +70,7 @@ def _parser_sections(parser: argparse.ArgumentParser, description: str) -> Itera
             subcommands += [(action.choices[each.dest], each.help) for each in action._choices_actions]
         elif action.dest != "help" and action.help != argparse.SUPPRESS:
             value = action.metavar or "|".join(action.choices or ()) or action.dest.upper()
+            value = f"[{value}]" if action.option_strings and action.nargs == "?" else value
             words = [", ".join(action.option_strings), "" if action.nargs == 0 else str(value)]
             text = (action.help or "").replace("%%", "%")
             rows.append((f"`{' '.join(words).strip()}`", _sentence(text)))

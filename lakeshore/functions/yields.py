@@ -74,10 +74,3 @@ class Yields:
         if kinds == {dict}:
             return {name: key for value in values for name, key in value.items()}
         return values
-
-
-def is_key_manifest(value: Any) -> bool:
-    """Return whether a value is a string, or a list or dict of strings."""
-    yields = Yields()
-    yields.add(value)
-    return yields.are_keys
