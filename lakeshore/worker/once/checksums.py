@@ -22,6 +22,7 @@ from lakeshore.analysis.modules import (
 from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
+from lakeshore.base.patching import Wrapper
 from lakeshore.functions.project import running, sources
 from lakeshore.functions.project.fingerprints import Fingerprint, Hash, Reader
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME
@@ -112,7 +113,7 @@ def _of_function(function: FunctionType) -> object:
         return function.__module__, function.__qualname__, code, held, importable
     words = bytecode.identifiers(code)
     wanted = _public_names(names) if dynamic.reads_any_global(code) else bytecode.globals_read(code)
-    read = {name: names[name] for name in sorted(wanted) if name in names}
+    read = {name: _unwrapped(names[name]) for name in sorted(wanted) if name in names}
     held = [function.__defaults__, function.__kwdefaults__, parts.closure_of(function)]
     imports = [*modules_imported(code, names.get("__package__") or "")]
     imported = _own_sources(imports if words.isdisjoint(IMPORTS_BY_NAME) else [*imports, *_own_modules()])
@@ -121,6 +122,15 @@ def _of_function(function: FunctionType) -> object:
     attributes = _attributes(namespaces, words if words.isdisjoint(_TAKES_ANY_ATTRIBUTE) else None)
     variables = [] if words.isdisjoint(("environ", "getenv")) else sorted(bytecode.string_literals(code))
     return code, read, held, imported, attributes, variables
+
+
+def _unwrapped(value: Any) -> object:
+    """Return what counts of a global. In a plain kernel, only some jobs have a wrapper for `open`."""
+    while issubclass(type(value), Wrapper):
+        value = value.__wrapped__
+    original = sys.modules["_io"].open  # a global with this value would get a wrapper itself
+    is_ipythons = type(value) is FunctionType and vars(value).get("__wrapped__") is original
+    return "open" if is_ipythons or value is original else value  # its ``__module__`` varies too
 
 
 def _public_names(names: Any) -> list[str]:
@@ -150,7 +160,7 @@ def _attributes(namespaces: list[Any], used: Collection[str] | None) -> list[obj
             continue
         seen.add(id(names))
         wanted = sorted(map(str, list(names)) if used is None else used)
-        values = {name: names[name] for name in wanted if name in names and name[:2] != "__"}
+        values = {name: _unwrapped(names[name]) for name in wanted if name in names and name[:2] != "__"}
         namespaces += filter(None, map(_names_if_users, values.values()))
         found += values.items()
     return found

@@ -39,9 +39,10 @@ class ConnectedFolder:
         return reply.static_text
 
     def run(self, code):
-        """Run a cell on the host, and return its output with all versions of its status line."""
+        """Run a cell on the host, and return its output with its questions and all status lines."""
         seen = self.kernel.run(f"%%lakeshore run gpu\n{code}")
-        output = str([each["content"] for each in seen.messages if each["msg_type"] != "execute_input"])
+        contents = [each["content"] for each in seen.messages if each["msg_type"] != "execute_input"]
+        output = f"{contents} {seen.text}"
         assert seen.status == "ok", output
         return output.replace("\\'", "'")
 
@@ -100,7 +101,7 @@ def test_modules_and_files_follow_and_an_edit_makes_a_new_job(notebook):
     for name, text, expected in (("data/a.csv", "b", "words!bs"), ("tools/end.py", "END = '?'", "words?bs")):
         notebook.write({name: text})
         notebook.forget()
-        assert f"{name} changed" in notebook.run(READING)
+        assert f"differ now: {name}" in notebook.run(READING)
         assert notebook.value("found") == expected
     notebook.ok(f"%%lakeshore submit gpu --cell -w -r whole\n{READING}found")
     notebook.ok("%%lakeshore submit gpu -w -r call\nwork()")
@@ -149,7 +150,7 @@ def test_written_files_are_listed_kept_and_fetched(notebook, connect):
     notebook.forget()
     assert "attached to job" in notebook.run(WRITING)
     notebook.run("open('model.pt', 'w').write('retrained')")
-    assert "model.pt changed" in notebook.run("found = open('model.pt').read()")
+    assert "differ now: model.pt" in notebook.run("found = open('model.pt').read()")
     assert notebook.value("found") == "retrained"
     notebook.ok(f"%lakeshore fetch {job} model.pt")  # only the job's stored copy has this version
     assert (notebook.folder / "model.pt").read_text() == "trained"
