@@ -1,0 +1,1 @@
+"""As a known library, xarray may be imported while a job starts, and only by the jobs that use it."""
