@@ -171,6 +171,7 @@ def test_a_training_survives_its_kernel_and_runs_once(project: Project) -> None:
     expect(training.locator(STATUS)).to_contain_text("succeeded on this machine")
     assert project.states() == ["succeeded"]
     saved = lab.save()["cells"][3]["outputs"]
+    assert "Use that job" in "".join(saved.pop(0)["text"])
     assert [output["output_type"] for output in saved] == ["display_data", "display_data", "stream"]
     assert 'alt="loss by epoch' in "".join(saved[1]["data"]["text/html"])
 

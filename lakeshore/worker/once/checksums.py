@@ -129,8 +129,10 @@ def _unwrapped(value: Any) -> object:
     while issubclass(type(value), Wrapper):
         value = value.__wrapped__
     original = sys.modules["_io"].open  # a global with this value would get a wrapper itself
-    is_ipythons = type(value) is FunctionType and vars(value).get("__wrapped__") is original
-    return "open" if is_ipythons or value is original else value  # its ``__module__`` varies too
+    if type(value) is FunctionType and value.__name__ == "open" and "__wrapped__" in vars(value):
+        # A job may have loaded its copy of IPython's `open` while another job had the wrapper in place.
+        return "open" if _unwrapped(vars(value)["__wrapped__"]) == "open" else value
+    return "open" if value is original else value  # its ``__module__`` varies too
 
 
 def _public_names(names: Any) -> list[str]:
