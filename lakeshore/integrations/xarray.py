@@ -1,1 +1,5 @@
 """As a known library, xarray may be imported while a job starts, and only by the jobs that use it."""
+
+from lakeshore.base.integrations.facts import Integration
+
+INTEGRATION = Integration()

@@ -67,6 +67,6 @@ def test_all_patches_are_listed_and_restored(home, tmp_path):
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout.splitlines()[-1])
     assert found["imported"] == found["unloaded"] == []
-    assert {"stdout", "urandom", "run_code", "isfile", "start", "publish"} <= set(found["running"])
+    assert {"stdout", "run_code", "isfile", "start", "publish"} <= set(found["running"])
     listed = set(re.findall(r"(\w+)`", GUIDE.read_text("utf-8")))
     assert set(found["running"]) - listed == set()

@@ -21,7 +21,7 @@ ENTRY_POINTS: Final = "lakeshore.integrations"
 
 _LIBRARIES: Final = (
     "numpy", "pandas", "matplotlib", "torch", "jax", "keras", "polars", "sklearn", "sympy", "mpmath",
-    "accelerate", "clearml", "cv2", "datasets", "duckdb", "flax", "h5py", "huggingface_hub",
+    "accelerate", "clearml", "cupy", "cv2", "datasets", "duckdb", "flax", "h5py", "huggingface_hub",
     "lightgbm", "lightning", "mlflow", "nltk", "numba", "plotly", "pyarrow", "rich", "safetensors", "scipy",
     "seaborn", "tensorflow", "threadpoolctl", "torchinfo", "torchvision", "tqdm", "transformers", "wandb",
     "xarray", "xgboost", "comet_ml", "joblib", "optuna", "pint", "tensorboard",

@@ -1,0 +1,5 @@
+"""As a known library, CuPy may be imported while a job starts, and only by the jobs that use it."""
+
+from lakeshore.base.integrations.facts import Integration
+
+INTEGRATION = Integration()
