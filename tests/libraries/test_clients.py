@@ -209,8 +209,8 @@ def test_credentials_reach_the_job_but_not_the_store(long):
 @pytest.mark.long
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 def test_each_job_of_a_sweep_has_its_own_database(light, mode):
-    light.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall()", "added = 0")
-    cell = f"db.execute('insert into t values (?)', [added]); db.commit()\nrows = {ROWS}"
+    light.prepare(TABLE, f"db.execute('pragma journal_mode = {mode}').fetchall()")
+    cell = f"added = 0\ndb.execute('insert into t values (?)', [added]); db.commit()\nrows = {ROWS}"
     light.kernel.ok(RUN.replace("\n", " --grid added=1,2\n") + cell)
     light.kernel.ok("jobs = list(_lakeshore)", "%lakeshore wait jobs")
     assert light.kernel.ok(ROWS) == "[(7,), (8,)]"

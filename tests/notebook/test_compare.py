@@ -94,8 +94,8 @@ def test_changes_outside_the_cell_are_shown(start):
     k = start()
     (k.folder / "scaling.py").write_text("FACTOR = lambda: 1\n")
     network = "password = 'x{0}'\nclass Net:\n    def loss(self):\n\n        return {0}\nmodel = Net()"
-    cell = "%%lakeshore run{}\nprint('loss:', model.loss() * scaling.FACTOR() * width)"
-    k.ok("import importlib, scaling\nwidth = 1", network.format(0.5), cell.format(""))
+    cell = "%%lakeshore run{}\nwidth = 1\nprint('loss:', model.loss() * scaling.FACTOR() * width)"
+    k.ok("import importlib, scaling", network.format(0.5), cell.format(""))
     (k.folder / "scaling.py").write_text("FACTOR = lambda: 100\n")
     k.ok("importlib.reload(scaling)", network.format(0.25), cell.format(" --grid width=[2,3]"))
     k.ok("%lakeshore wait _lakeshore")

@@ -78,7 +78,7 @@ def test_a_large_variable_crosses_the_link_only_when_a_plain_cell_uses_it(k, far
 @pytest.mark.long
 def test_each_job_of_a_sweep_starts_from_the_variable_that_stayed_with_the_worker(k, far):
     k.ok("lr = 9.0", FAR + f"big = {BIG}\nbig[0] = 0")
-    cell = "big += lr\nprint(f'loss={abs(2 - big[0])}')\nnp.save('first.npy', big[0])"
+    cell = "lr = 9.0\nbig += lr\nprint(f'loss={abs(2 - big[0])}')\nnp.save('first.npy', big[0])"
     k.ok(FAR.replace("\n", " --grid lr=[1,2,4]\n") + cell, "ids = _lakeshore", "%lakeshore wait ids")
     assert k.ok("runs = %lakeshore table ids", "runs['loss'].tolist()") == "[1.0, 0.0, 2.0]"
     assert far.n_bytes < LARGE / 4

@@ -12,7 +12,7 @@ CHECK = "import zlib; zlib.crc32(repr(picture([a, b, c, held_, words])).encode()
 
 @pytest.fixture
 def start(tmp_path):
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         yield start
 
 

@@ -14,7 +14,7 @@ TOKEN = "import os; token = os.urandom(8).hex()\n"
 
 @pytest.fixture
 def start(tmp_path):
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         yield start
 
 

@@ -48,7 +48,7 @@ def command(root, variables, *arguments, cwd=None):
 @pytest.mark.parametrize("release", ["this", "earlier"] if LONG else ["earlier"])
 def test_a_new_container_continues_where_the_old_one_stopped(tmp_path, release):
     set_up = "%env LAKESHORE_SNAPSHOT_EVERY=0\nimport socket, time"
-    with project(tmp_path) as start:
+    with project(tmp_path, reuses=True) as start:
         first = container(tmp_path, "first")
         k = start(**first)
         (k.folder / "data.txt").write_text("3 4")

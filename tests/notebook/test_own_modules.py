@@ -91,7 +91,7 @@ CHANGES = [
 
 @pytest.fixture(scope="module")
 def start(tmp_path_factory):
-    with project(tmp_path_factory.mktemp("modules")) as start:
+    with project(tmp_path_factory.mktemp("modules"), reuses=True) as start:
         yield start
 
 

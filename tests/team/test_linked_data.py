@@ -131,7 +131,7 @@ def test_a_directory_with_many_files_is_one_link_also_in_a_sweep(shared, kernel,
     queue = shared.queue("a")
 
     def sweep(options, n_jobs):
-        kernel.ok("name = None", f"{RUN} --grid {options}\n{cell}")
+        kernel.ok(f"{RUN} --grid {options}\nname = None\n{cell}")
         jobs = [row["id"] for row in queue.plane.invocations("gpu", limit=n_jobs)]
         wait_until(lambda: all(queue.plane.get(job)["finished_at"] for job in jobs), 120)
         return [int(re.search(r"n is (\d+)", str(list(queue.logs(job))))[1]) for job in reversed(jobs)]

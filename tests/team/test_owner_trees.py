@@ -361,7 +361,7 @@ with open("rows.txt", "a") as file:
 print(f"val_loss={n}")"""
     n_before = len(member.queue.plane.invocations(limit=1000))
     for _ in range(2):
-        member.kernel.ok(f"{RUN} --grid n=[1,2,3]\n{cell}", "%lakeshore load --allow-pickled")
+        member.kernel.ok(f"{RUN} --attach --grid n=[1,2,3]\n{cell}", "%lakeshore load --allow-pickled")
     assert len(member.queue.plane.invocations(limit=1000)) == n_before + 3
     assert (member.project / "model.txt").read_text() == "1"
     assert sorted(member.call("read('rows.txt')").split()) == ["1", "2", "3"]
