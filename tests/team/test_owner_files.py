@@ -445,7 +445,7 @@ def test_a_member_cannot_replace_the_files_or_the_code_of_others(shared):
     ]:
         with pytest.raises(DispatchError, match="cannot upload"):
             put(shared.plane("d"), storage, key, b"d", **options)
-        assert get(worker, storage, key) == b"c"  # without a job's id, as a worker of 0.4.0 reads
+        assert get(worker._reading_for(job), storage, key) == b"c"
     shared.plane("c").cancel(job)
 
 

@@ -50,6 +50,9 @@ print(SyncQueue("theirs", dispatch=HttpDispatch(sys.argv[1])).submit(thunk(lambd
 
 def test_plain_calls_cross_between_the_two_packages(tmp_path: Path) -> None:
     python = interpreter()
+    minor = subprocess.check_output([python, "-c", "import sys; print(sys.version_info.minor)"])
+    if int(minor) != sys.version_info.minor:
+        pytest.skip("a function by value needs the Python of dreamlake-lakeshore's environment")
     with Dispatch(tmp_path / "d.sqlite") as plane, background(create_app(plane, Options(auth=False))) as url:
         q = SyncQueue("ours", dispatch=plane)
         left = q.submit(thunk(repr, datetime.date(2020, 1, 2)))
