@@ -114,8 +114,8 @@ PLANS = {
     "full": (
         *GATE,
         rest_of("libraries", OLDEST),
-        rest_of("hosts", OLDEST, HALF),
         rest_of("stores", NEWEST, HALF),
+        rest_of("hosts", OLDEST, HALF),
         rest_of("cells", OLDEST, HALF),
         rest_of("queue", NEWEST, HALF),
         rest_of("browser", OLDEST),

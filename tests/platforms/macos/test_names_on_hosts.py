@@ -168,6 +168,7 @@ def test_a_job_finds_the_files(mac, far_notebook):
     nb.ok("%%lakeshore submit gpu\ndef read():\n    return open('Data/Train.csv').read()\ninv = read()")
     assert nb.ok("import lakeshore\nlakeshore.SyncQueue('gpu').result(inv, timeout=120)") == "'rows'"
 
+    nb.reuses = True
     for text in ("one", "two"):
         write(mac, {"data/train.csv": text})
         nb.restart()
