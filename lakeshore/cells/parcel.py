@@ -564,11 +564,11 @@ class _Loader(Unpickler):
             return number.root
         if isinstance(number, str):
             return importlib.import_module(number).nan
-        obj = self._table.objects[self._renumbered.get(number, number)]
+        number = self._renumbered.get(number, number)
+        obj = self._table.objects[number]
         if obj is MISSING:
-            raise pickle.UnpicklingError(
-                "this variable shares an object with another variable that failed to load"
-            )
+            cause = next((f": {why}" for numbers, why in self._table.failures if number in numbers), "")
+            raise pickle.UnpicklingError(f"it shares an object with a value that failed to load{cause}")
         return obj
 
 
@@ -606,6 +606,7 @@ def unpack(parcel: Parcel, table: Table, *, is_input: bool = False) -> Iterator[
         # In its cycle, the loader would keep all objects until a collection, which may close a file before
         # its writer has completed it, or finalize a writer long after the user has replaced it.
         vars(loader).clear()
+        first = len(table.objects)
         for slot in record.slots:  # also after a failure, so that later objects keep their numbers
             obj = memo.get(slot, MISSING)
             if type(obj) is Loaded:
@@ -614,4 +615,6 @@ def unpack(parcel: Parcel, table: Table, *, is_input: bool = False) -> Iterator[
                 table.add(obj)
             elif failure is not None:
                 table.objects += [MISSING] * -slot
+        if failure is not None:  # only its text, since its traceback would keep the incomplete objects
+            table.failures.append((range(first, len(table.objects)), first_line(str(failure), 300)))
         yield Unpacked(record.name, value, failure)

@@ -68,8 +68,10 @@ VALUES = {
     ),
     "text file": Value(f"{TEXT}x = open('rows.txt')\nx.readline()", "x.read()"),
     "closed file": Value(f"{TEXT}x = f", "x.name, x.closed"),
+    # A job repeats a module's import. With the time in its header, the file would then have changed.
     "gzip file": Value(
-        "import gzip\nwith gzip.open('a.gz', 'wb') as f:\n    f.write(b'abc')\nx = gzip.open('a.gz')",
+        "import gzip\nwith gzip.GzipFile('a.gz', 'wb', mtime=0) as f:\n    f.write(b'abc')\n"
+        "x = gzip.open('a.gz')",
         "x.read()",
     ),
     "file for writing": Value("x = open('log.txt', 'w')", "x.write('a')", refusal="TextIOWrapper"),

@@ -66,6 +66,8 @@ class Table:
         The number of each object, by its `id`.
     bulks : list of range
         The numbers of each bulk: that of the container, and then those of its parts.
+    failures : list of (range, str)
+        For each value that has failed to load, the numbers of its objects and the reason.
     summaries : dict
         The `Bulk.summary` of each bulk without parts at the time that it was packed, by number.
     is_for_call : bool
@@ -103,6 +105,7 @@ class Table:
         self.objects: list[Any] = []
         self.numbers: dict[int, int] = {}
         self.bulks: list[range] = []
+        self.failures: list[tuple[range, str]] = []
         self.summaries: dict[int, tuple[Any, ...]] = {}
         self.is_for_call = False
         self.guessed_modules: set[str] = set()
