@@ -153,7 +153,7 @@ def _run(shell: JobShell, cell: Cell, statement: Repeated, before: dict[str, Any
         shell.traceback = []
         return LakeshoreError(
             f"{statement['title']} was stopped, because it {error}. To let each job of the sweep do that, "
-            "add --repeat-effects."
+            "move the statement into the swept cell."
         )
     after = generators.states()
     used = {process_settings.generator_label(name) for name in before if before[name] != after.get(name)}

@@ -507,7 +507,6 @@ GROUPS: Mapping[str, Mapping[str, Command]] = {
         "release": (_release, "free the memory that this notebook's variables use on workers"),
         "help": (_help, "list the commands, or show the options of one command"),
     },
-    "Every cell as a job (the durable kernel is usually the better choice)": {},
 }
 """The subcommands under their headings, in the order of the help."""
 

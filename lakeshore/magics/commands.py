@@ -86,7 +86,7 @@ def parse_line(line: str, cell: str | None, evaluate: Callable[[str], Any]) -> t
 def check(command: str, cell: str | None = "") -> None:
     """Raise `UsageError` if the subcommand is unknown, lacks a cell body, or has an unexpected one."""
     if command in _REMOVED:
-        raise UsageError(f"%lakeshore {command} no longer exists. {_REMOVED[command]}")
+        raise UsageError(f"lakeshore's command {command!r} no longer exists. {_REMOVED[command]}")
     if command not in COMMANDS:
         problem = f"unknown command {command!r}."
         if cell:

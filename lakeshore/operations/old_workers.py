@@ -38,10 +38,11 @@ def needed_upgrade(plane: Plane, row: Mapping[str, Any], takers: Takers, *, is_q
         f"{each['worker_id']} ({one_line(each['version'], 40) or 'dreamlake-lakeshore'})" for each in old
     ]
     release = "lakeshore" if needed == 2 else f"lakeshore {release_name(needed)} or later"
-    return (
-        f"the job needs a worker of {release}, so it is left by {plural(len(old), 'worker')} {some(names)}. "
-        f"To run it, upgrade lakeshore there with `{UPGRADE}`, and restart the {plural(len(old), 'worker')}"
-    )
+    counted = plural(len(old), "worker")
+    fix = f"To run it, upgrade lakeshore there with `{UPGRADE}`, and restart the {counted}"
+    if len(old) < len(workers):
+        fix = f"Another worker can run it, so stop the older {counted} or upgrade with `{UPGRADE}`"
+    return f"the job needs a worker of {release}, so it is left by {counted} {some(names)}. {fix}"
 
 
 def _newest(worker: WorkerRow) -> int:

@@ -148,6 +148,18 @@ def test_why_names_the_worker_that_leaves_a_newer_job(q):
     assert f"lakeshore {NEXT}" in why.text and q.workers()[0]["worker_id"] in why.text
 
 
+def test_why_advises_stopping_a_worker_that_keeps_a_job_from_a_newer_one(q, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("lakeshore.planes.store.presence.__version__", "0.6.0")
+        q.plane.announce_worker("q", "old")
+    q.plane.announce_worker("q", "new")
+    q.submit(envelope=of_version(WIRE_VERSION, "own"), id="own")
+    claimed = q.plane.claim("q", "old")  # which 0.6.0 does if it opens the store itself
+    q.plane.nack(claimed.id, "old", error="UnpackError: a newer version", retry=True, delay=30)
+    why = q.why("own")
+    assert (why.cause, "stop the older worker" in why.text) == ("old_workers", True)
+
+
 def test_a_job_is_not_left_for_an_older_worker_that_has_its_packages(q, monkeypatch):
     inventory = current_inventory()
     q.plane.describe_worker("old", replace(inventory, packages={"rare": "1.0"}))
