@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Literal, NamedTuple, get_args
 
@@ -86,6 +87,14 @@ def has_digest_of(path: str, stamp: Stamp) -> bool:
     return now is not None and now.digest is not None and now.digest == stamp.digest
 
 
+def begins_with(path: str, stamp: Stamp | None) -> bool:
+    """Return whether a file still has the content of a stamp at its start, as a log that has grown does."""
+    with contextlib.suppress(*_NO_FILE):
+        if stamp is not None and stamp.digest is not None and stat.S_ISREG(os.stat(path).st_mode):  # noqa: PTH116
+            return _digest_of_file(path, stamp.size_bytes) == stamp.digest
+    return False
+
+
 def is_clutter(name: str) -> bool:
     """Return whether editors, Jupyter or Python create entries of this name beside the user's data."""
     return name.startswith((".", "__pycache__")) or name.endswith((".ipynb", "~"))
@@ -139,12 +148,13 @@ def identity_of(path: str) -> tuple[int, int] | None:
     return found.st_dev, found.st_ino
 
 
-def _digest_of_file(path: str) -> bytes:
+def _digest_of_file(path: str, most_bytes: int = sys.maxsize) -> bytes:
     content = blake3()
     descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))  # `open` makes three more calls
     try:
-        while piece := os.read(descriptor, _PIECE_BYTES):
+        while piece := os.read(descriptor, min(_PIECE_BYTES, most_bytes)):
             content.update(piece)
+            most_bytes -= len(piece)
     finally:
         os.close(descriptor)
     return content.digest(_DIGEST_BYTES)

@@ -65,7 +65,8 @@ def test_yes_no_a_typo_and_an_interrupt(start):
     request = k.send(counting("stopped"), allow_stdin=True)
     k.client.get_stdin_msg(timeout=k.timeout)
     k.interrupt()
-    assert k.wait(request).error == "KeyboardInterrupt"
+    seen = k.wait(request)
+    assert (seen.error, "the cell did not run" in seen.text) == ("KeyboardInterrupt", True)
     assert k.ok("'stopped' in globals()") == "False"
     k.run(counting("stopped"), answer="y")
     assert (k.ok("stopped"), runs(k)) == (old["stopped"], len(names) + 2)
@@ -88,6 +89,42 @@ def test_yes_to_all_covers_only_first_runs_with_the_same_inputs_until_a_pause(st
 
     k.ok("from lakeshore.cell_jobs.reuse import light_record\nlight_record.PAUSE_SECONDS = 0")
     assert "Use that job instead" in k.run(counting("e"), answer="y").text
+
+
+def test_yes_to_all_ends_when_a_cell_starts_a_new_job(start):
+    train = RUN + "with open('model.txt', 'w') as file:\n    file.write(str(lr))"
+    evaluate = RUN + "import subprocess\nscore = int(subprocess.check_output(['sh', 'evaluate.sh']))"
+    first = start()
+    (first.folder / "evaluate.sh").write_text("cat model.txt")
+    assert first.literal("lr = 1", counting("a"), train, evaluate, "score") == 1
+    k = start()
+    k.ok("lr = 2")
+    k.run(counting("a"), answer="a")
+    k.run(train, answer="n")
+    assert "Use that job instead" in k.run(evaluate, answer="n").text
+    assert k.value("score") == 2
+
+
+def test_yes_to_all_does_not_cover_a_job_whose_file_was_replaced(start):
+    write = RUN + "with open('out.txt', 'w') as file:\n    file.write(str(n))"
+    start().ok(counting("a"), "n = 1", write, "n = 22", write)
+    k = start()
+    k.ok("n = 1")
+    k.run(counting("a"), answer="a")
+    assert "not written again: out.txt. Use that job instead" in k.run(write, answer="n").text
+    assert (k.folder / "out.txt").read_text() == "1"
+
+
+def test_an_unfinished_job_is_not_followed_once_its_directory_has_another_file(start):
+    cell = RUN + "import glob\nparts = [open(path).read() for path in glob.glob('data/*')]\n" + HOLD
+    first = start()
+    (first.folder / "data").mkdir()
+    (first.folder / "data/a").write_text("a")
+    kill_in(first, cell)
+    (first.folder / "data/b").write_text("b")
+    k = start()
+    assert "differ now: data." in k.run(cell, answer="r", then=(k.folder / "go").touch).text
+    assert sorted(k.value("parts")) == ["a", "b"]
 
 
 def test_the_question_names_the_differences_and_yes_restores_the_variables(start):

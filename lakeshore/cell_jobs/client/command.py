@@ -219,6 +219,7 @@ class Run:
 
     def submitter(self) -> Submitter:
         """Return the context manager that submits jobs of the cell."""
+        self._session.jobs.agreed_at = 0.0  # later cells may depend on a new job in ways that no record shows
         return Submitter(self._plane, self._queue, self._options, self._session.jobs.process)
 
     def _find_or_submit(self, cell: Prepared) -> tuple[str, Inputs, Earlier | None]:

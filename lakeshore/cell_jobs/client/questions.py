@@ -21,7 +21,11 @@ def ask(question: str, letters: str = "yn") -> str:
     choices = ", ".join(f"{letter} = {_ANSWERS[letter]}" for letter in letters)
     prompt = f"lakeshore: {question} [{choices}; default: no] "
     while True:
-        answer = " ".join(input(prompt).lower().split())
+        try:
+            answer = " ".join(input(prompt).lower().split())
+        except KeyboardInterrupt as error:
+            vars(error)["_render_traceback_"] = lambda: ["KeyboardInterrupt: the cell did not run"]
+            raise
         answer = _SPELLINGS.get(answer, answer)
         if answer in tuple(letters):
             return answer
@@ -33,12 +37,15 @@ def ask_to_reuse(
 ) -> str | None:
     """Return "y", "n" or "r" for using some earlier jobs of a cell, or None if nobody can answer.
 
-    "Yes to all" also answers for the cells that follow without a pause. It does not cover a cell that runs
-    for the second time, a job whose inputs differ, or one whose variables are lost.
+    "Yes to all" also answers for the cells that follow without a pause, until one of them starts a job. It
+    does not cover a cell that runs for the second time, a job whose inputs differ, or one that has lost
+    variables or files.
     """
     session = session_of(shell)
     has_agreed = session.jobs.agreed_at >= session.light.busy_since
-    if has_agreed and key not in session.jobs.started and not _objections(shell, jobs):
+    # Several cells often add to one log, which is no reason to ask about each of them.
+    is_intact = not _objections(shell, jobs) and not any(job.has_lost_output for job in jobs)
+    if has_agreed and key not in session.jobs.started and is_intact:
         return "y"
     if not can_ask(shell):
         return None
@@ -52,7 +59,6 @@ def ask_to_reuse(
 def doubts(shell: Any, jobs: Collection[Earlier]) -> str:
     """Return the sentences about what is known to be wrong with some jobs, each with a leading period."""
     text = _objections(shell, jobs)
-    # Several cells often add to one log, which is no reason to ask about each of them.
     if overwritten := dict.fromkeys(name for job in jobs for name in job.overwritten):
         text += f". These outputs differ now, and are not written again: {listed(overwritten, '{}')}"
     return text

@@ -47,7 +47,7 @@ def restore_inputs(earlier: Earlier, inputs: Inputs) -> list[str]:
         notes.insert(
             0,
             f"the job's values of {listed(different)} have replaced the notebook's. Variables that the cell "
-            "does not use keep their values, even if they come from the same random draw",
+            "does not use keep their values, even if they depend on those",
         )
     return notes
 

@@ -20,6 +20,7 @@ from lakeshore.planes.space import has_lost_variables
 from lakeshore.shipping.file_versions import local_content
 from lakeshore.shipping.shipment import SentFiles
 from lakeshore.states import TERMINAL, State
+from lakeshore.tracking.stamps import begins_with
 from lakeshore.wire.envelope import stored_envelope
 from lakeshore.wire.parcel_records import Kind, label_of, records_from_stored
 
@@ -40,6 +41,8 @@ class Earlier:
         The variables that differ, and the other inputs that do, in the words of a message.
     overwritten : list of str
         The files that it has written, and that have another content now.
+    has_lost_output : bool
+        Whether one of those was replaced, rather than only appended to.
     unused : set of str
         Variables that it got in case it looked them up by name, and did not.
     unstored : list of str
@@ -56,6 +59,7 @@ class Earlier:
     others: list[str] = field(default_factory=list)
     unused: set[str] = field(default_factory=set)
     overwritten: list[str] = field(default_factory=list)
+    has_lost_output: bool = False
     unstored: list[str] = field(default_factory=list)
     is_partial: bool = False
 
@@ -211,6 +215,9 @@ def _compare_journal(earlier: Earlier, cell: Cell, files: LocalFiles) -> None:
         rest = {path: use for path, use in stored.uses.items() if path not in outputs}
         earlier.others += stale_files(rest, files, is_finished=is_finished)
         earlier.overwritten = stale_files(outputs, files, is_finished=is_finished)
+        earlier.has_lost_output = any(
+            files.has_changed(path, use) and not begins_with(path, use.stamp) for path, use in outputs.items()
+        )
 
 
 def _differing_sent(old: SentFiles, new: SentFiles, stored: StoredFacts) -> Iterator[str]:

@@ -37,7 +37,7 @@ class KernelJobs:
     started : set of CellKey
         The cells that have submitted a job, or attached to one.
     agreed_at : float
-        When the user last answered "yes to all".
+        When the user last answered "yes to all", or 0 if a cell has started a new job since.
     """
 
     def __init__(self) -> None:

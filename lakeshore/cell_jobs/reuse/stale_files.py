@@ -19,8 +19,10 @@ _MOST_NAMED: Final = 20
 def stale_files(uses: Mapping[str, FileUse], files: LocalFiles, *, is_finished: bool) -> list[str]:
     """Return the names of the files that differ from a job's uses of them."""
     names = []
+    with_outputs = {Path(path).parent for path, use in uses.items() if use.kind == "changing"}
     for path, use in uses.items():
-        if not is_finished and _may_be_output(path, use):
+        # A running job may itself have created a path that its cell only names, or have added to it.
+        if not is_finished and use.kind == "maybe" and (use.stamp is None or Path(path) in with_outputs):
             continue
         if path == TOO_MANY:
             names.append(f"perhaps files beyond the first {MOST_FILES:,}")
@@ -29,12 +31,6 @@ def stale_files(uses: Mapping[str, FileUse], files: LocalFiles, *, is_finished: 
         if len(names) == _MOST_NAMED:
             break
     return names
-
-
-def _may_be_output(path: str, use: FileUse) -> bool:
-    """Return whether a running job may have changed a path itself, without having recorded that."""
-    is_folder = use.stamp is not None and use.stamp.is_folder
-    return path == TOO_MANY or is_folder or use == FileUse("maybe")
 
 
 class LocalFiles:

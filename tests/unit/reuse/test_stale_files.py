@@ -10,7 +10,7 @@ from lakeshore.cell_jobs.reuse.stale_files import LocalFiles, stale_files
 from lakeshore.tracking.accesses import watching
 from lakeshore.tracking.patches import reporting_looks
 from lakeshore.tracking.reads import TOO_MANY, Reads
-from lakeshore.tracking.stamps import FileUse, Stamp
+from lakeshore.tracking.stamps import FileUse, Stamp, stamp_of
 
 
 @pytest.fixture(autouse=True)
@@ -56,11 +56,18 @@ def test_a_finished_job(job, since, changed):
     assert stale_files(uses, LocalFiles(), is_finished=True) == changed
 
 
-def test_a_running_job_may_have_added_to_a_directory_itself():
+def test_a_directory_that_a_running_job_has_listed_is_compared():
     uses = recorded("os.listdir('data')")
     Path("data/b").touch()
-    assert stale_files(uses, LocalFiles(), is_finished=False) == []
-    assert stale_files(uses, LocalFiles(), is_finished=True) == ["data"]
+    assert stale_files(uses, LocalFiles(), is_finished=False) == ["data"]
+
+
+def test_a_directory_that_a_running_job_only_names_is_compared_unless_it_writes_there():
+    folder = Path("data").absolute()
+    uses = {str(folder): FileUse("maybe", stamp_of(str(folder)))}
+    (folder / "b").touch()
+    assert stale_files(uses, LocalFiles(), is_finished=False) == ["data"]
+    assert stale_files(uses | {str(folder / "b"): FileUse("changing")}, LocalFiles(), is_finished=False) == []
 
 
 def test_files_beyond_the_limit_are_never_taken_as_unchanged():
