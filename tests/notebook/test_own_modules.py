@@ -222,8 +222,13 @@ def test_only_the_modules_that_a_cell_uses_are_its_inputs(start, k):
         kernel.ok(f"import computed, patched\npatched.CFG.lr = computed.VALUE = plots.SIZE = {n}")
         write(kernel, unreloaded="def f(): return 2")
         assert {name: kernel.ok(RUN + cell) for name, cell in cells.items()} == dict.fromkeys(cells, str(n))
-        token = kernel.ok(RUN + "commented.f(), os.urandom(8).hex()")
-        kernel.close()
-        return token
+        return kernel
 
-    assert run_all(1) == run_all(2)
+    unaffected = RUN + "token = commented.f(), os.urandom(8).hex()"
+    token = run_all(1).literal(unaffected, "token")
+    kernel = run_all(2)
+    seen = kernel.run(unaffected, answer="y")
+    assert "Use that job instead" in seen.text
+    # The job has read commented.py to add its save points, so the question may name that file.
+    assert "the module" not in seen.text and "plots" not in seen.text, seen.text
+    assert kernel.value("token") == token
