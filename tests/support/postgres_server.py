@@ -10,7 +10,6 @@ import contextlib
 import functools
 import importlib.util
 import os
-import pwd
 import shutil
 import socket
 import subprocess
@@ -102,17 +101,23 @@ class Server:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
+def _nobody():
+    import pwd  # Windows lacks it, and must be able to import this module
+
+    return pwd.getpwnam("nobody")
+
+
 def _given_away(folder: Path) -> None:
     """Let whoever runs PostgreSQL have a folder: it refuses to run as root."""
     if os.geteuid() == 0:
-        nobody = pwd.getpwnam("nobody")
+        nobody = _nobody()
         os.chown(folder, nobody.pw_uid, nobody.pw_gid)
 
 
 def _run(folder: Path, *command: str | Path) -> None:
     user: list[str] = []
     if os.geteuid() == 0:
-        nobody = pwd.getpwnam("nobody")
+        nobody = _nobody()
         user = ["setpriv", f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
     done = subprocess.run(
         [*user, *command],
