@@ -57,7 +57,8 @@ def save():
 
 def finished(q, call, root):
     id = q.submit(call)
-    run_worker(q, once=True, root=root, allow_modules=[__name__])
+    # The function goes by name if this checkout is an editable installation, and otherwise by value.
+    run_worker(q, once=True, root=root, allow_modules=[__name__], allow_pickled=True)
     return id
 
 

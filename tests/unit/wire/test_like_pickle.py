@@ -214,7 +214,9 @@ def test_a_value_is_refused_or_arrives_as_pickle_delivers_it(make):
             got = delivered(value)
         except PackError:  # it is then pickled
             continue
-        assert facts(got) == facts(pickle.loads(pickle.dumps(value, 4))), f"seed {seed}"
+        # The pickle of Pillow 13.1 changes the mode of a gray GIF, so an image must equal its original.
+        expected = value if make is image else pickle.loads(pickle.dumps(value, 4))
+        assert facts(got) == facts(expected), f"seed {seed}"
         assert getattr(got, "format", None) == getattr(value, "format", None) or make is not image
         n_compared += 1
     assert n_compared > ROUNDS // 4

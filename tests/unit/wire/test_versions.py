@@ -49,9 +49,10 @@ def q(home):
 def plane(request, tmp_path):
     with contextlib.ExitStack() as stack:
         if request.param == "postgres":
+            address = postgres_server.shared().fresh()  # this skips the test if psycopg is missing
             from lakeshore.planes.postgres import PostgresDispatch
 
-            yield stack.enter_context(PostgresDispatch(postgres_server.shared().fresh()))
+            yield stack.enter_context(PostgresDispatch(address))
             return
         store = stack.enter_context(Dispatch(tmp_path / "store.sqlite"))
         if request.param == "http":
