@@ -127,6 +127,21 @@ def test_an_unfinished_job_is_not_followed_once_its_directory_has_another_file(s
     assert sorted(k.value("parts")) == ["a", "b"]
 
 
+def test_a_job_that_writes_into_its_directory_is_followed_until_someone_else_does(start):
+    # The read makes the job report its files at once.
+    cell = (
+        RUN + "import os\nos.listdir('data')\nopen('data/own', 'w').close()\nopen('data/a').read()\n" + HOLD
+    )
+    first = start()
+    (first.folder / "data").mkdir()
+    (first.folder / "data/a").touch()
+    kill_in(first, cell)
+    k = start()
+    assert k.run(cell, allow_stdin=True, once="attached to job", then=k.interrupt).error == "Detached"
+    (k.folder / "data/new input").touch()
+    assert "differ now: data." in k.run(cell, answer="y", then=(k.folder / "go").touch).text
+
+
 def test_the_question_names_the_differences_and_yes_restores_the_variables(start):
     cell = RUN + "model['size'] = len(open('data.txt').read())"
     first = start()

@@ -32,7 +32,7 @@ Files
 
 - A file that was read or written has changed if its content differs, or else, if it was too large to hash,
   its size or time. So has one that appeared or disappeared. A directory is compared by the names in it,
-  unless a running job writes into it and has not listed it.
+  apart from those that a running job has added.
 - A file that was checked for must still exist, and one that was removed must be absent.
 - What an import or a cached function of the user's modules has read is also a possible input of each later
   job that uses the module in that process (`cells.remembered_reads`).

@@ -19,10 +19,8 @@ _MOST_NAMED: Final = 20
 def stale_files(uses: Mapping[str, FileUse], files: LocalFiles, *, is_finished: bool) -> list[str]:
     """Return the names of the files that differ from a job's uses of them."""
     names = []
-    with_outputs = {Path(path).parent for path, use in uses.items() if use.kind == "changing"}
     for path, use in uses.items():
-        # A running job may itself have created a path that its cell only names, or have added to it.
-        if not is_finished and use.kind == "maybe" and (use.stamp is None or Path(path) in with_outputs):
+        if not is_finished and _is_own_change(path, uses):
             continue
         if path == TOO_MANY:
             names.append(f"perhaps files beyond the first {MOST_FILES:,}")
@@ -31,6 +29,19 @@ def stale_files(uses: Mapping[str, FileUse], files: LocalFiles, *, is_finished: 
         if len(names) == _MOST_NAMED:
             break
     return names
+
+
+def _is_own_change(path: str, uses: Mapping[str, FileUse]) -> bool:
+    """Return whether a running job accounts for any change to a path."""
+    use = uses[path]
+    if use.stamp is None or not use.stamp.is_folder:
+        return use == FileUse("maybe")  # the cell names a path that was missing, as it names an output
+    try:
+        names = stamps.names_in(path)
+    except OSError:
+        return False
+    others = [name for name in names if uses.get(str(Path(path, name))) != FileUse("changing")]
+    return stamps.stamp_of_names(others) == use.stamp
 
 
 class LocalFiles:

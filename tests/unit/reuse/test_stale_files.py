@@ -62,12 +62,16 @@ def test_a_directory_that_a_running_job_has_listed_is_compared():
     assert stale_files(uses, LocalFiles(), is_finished=False) == ["data"]
 
 
-def test_a_directory_that_a_running_job_only_names_is_compared_unless_it_writes_there():
+@pytest.mark.parametrize("kind", ["read", "maybe"])
+def test_only_the_files_of_a_running_job_itself_leave_its_directory_unchanged(kind):
     folder = Path("data").absolute()
-    uses = {str(folder): FileUse("maybe", stamp_of(str(folder)))}
-    (folder / "b").touch()
+    uses = {str(folder): FileUse(kind, stamp_of(str(folder))), str(folder / "own"): FileUse("changing")}
+    (folder / "own").touch()
+    assert stale_files(uses, LocalFiles(), is_finished=False) == []
+    (folder / "new input").touch()
     assert stale_files(uses, LocalFiles(), is_finished=False) == ["data"]
-    assert stale_files(uses | {str(folder / "b"): FileUse("changing")}, LocalFiles(), is_finished=False) == []
+    folder.rename("elsewhere")
+    assert "data" in stale_files(uses, LocalFiles(), is_finished=False)
 
 
 def test_files_beyond_the_limit_are_never_taken_as_unchanged():
