@@ -230,6 +230,34 @@ def test_stop_without_drain_releases_the_job_at_once(q, plane, spin):
     assert plane.get(inv)["state"] == "queued"
 
 
+@pytest.mark.slow
+def test_a_stop_that_a_finalizer_has_swallowed_is_repeated(q, plane, registered):
+    in_finalizer, has_stopped = threading.Event(), threading.Event()
+
+    class Slow:
+        def __del__(self):
+            in_finalizer.set()
+            while True:
+                time.sleep(0.01)
+
+    def job():
+        try:
+            Slow()
+            while True:
+                time.sleep(0.01)
+        finally:
+            has_stopped.set()
+
+    call, registry = registered(job)
+    inv = q.submit(call)
+    worker = WorkerThread(q, grace=600, registry=registry).start()
+    assert in_finalizer.wait(60)
+    worker.stop(drain=False)
+    assert has_stopped.wait(60)
+    wait_until(lambda: not worker.running)
+    assert plane.get(inv)["state"] == "queued"
+
+
 def test_a_chdir_in_a_body_changes_neither_the_root_nor_the_next_job(q, plane, tmp_path, monkeypatch):
     here, there = tmp_path / "here", tmp_path / "there"
     here.mkdir()
