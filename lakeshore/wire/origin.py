@@ -23,6 +23,12 @@ _VSCODE_CELL: Final = "vscode-notebook-cell:"
 """Starts the cell ids of VS Code. They count the cells of the open document, so they do not last."""
 
 
+def is_submitted_call(cfg: Mapping[str, Any]) -> bool:
+    """Return whether a job's options are those of ``%%lakeshore submit``, and not of `run` or the API."""
+    origin = cfg.get("origin")
+    return type(origin) is dict and "cell" in origin and "process" not in cfg
+
+
 @dataclass(frozen=True, slots=True)
 class Origin:
     """Where a job was submitted from. Unknown fields are empty strings.
