@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings, wire
-from lakeshore.base import hooks, interrupts, once_hooks, thread_jobs
+from lakeshore.base import hooks, interrupts, once_hooks
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.context import RunContext, job_context
 from lakeshore.errors import (
@@ -261,13 +261,7 @@ class _Run:
         with context as run, logs_as(setup) if isinstance(setup, dict) else _NO_CONTEXT:
             self.outputs.begin(run.root)
             in_settings = _NO_CONTEXT if project is None else project.settings
-            with (
-                self._keeping_variables(),
-                spares,
-                in_settings,
-                self._observed(fn, args, kwargs),
-                self._reporting_writes(),
-            ):
+            with self._keeping_variables(), spares, in_settings, self._reporting_writes():
                 value = call(
                     fn,
                     args,
@@ -325,19 +319,6 @@ class _Run:
             stopping=self._state.cancel.is_draining,
             on_log=self._log,
             paths=self.outputs,
-        )
-
-    def _observed(self, fn: Any, args: Any, kwargs: Any) -> AbstractContextManager[object]:
-        """Return a context in which a notebook notices that it disturbs the function."""
-        observer = thread_jobs.observer
-        if observer is None:
-            return _NO_CONTEXT
-        values = [fn.fn if isinstance(fn, BodyWrapper) else fn, *args, *kwargs.values()]
-        is_pooled = "pooled" in self._state.envelope.fn
-        return observer(
-            thread_jobs.ThreadCall(
-                self._state.claimed.id, values, self._state.note, self._state.cancel.stopping, is_pooled
-            )
         )
 
     def _keeping_variables(self) -> AbstractContextManager[object]:

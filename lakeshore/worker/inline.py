@@ -24,10 +24,9 @@ from lakeshore.worker.garbage import Collector
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.job_folder import folder_to_enter
 from lakeshore.worker.job_project import has_copies
-from lakeshore.worker.main_thread import with_advice
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token
-from lakeshore.worker.outcome import Done, Failed, Outcome
+from lakeshore.worker.outcome import Done, Outcome
 from lakeshore.worker.reporting.journals import Flusher, Journals
 from lakeshore.worker.sigterm_effects import watch
 
@@ -92,7 +91,7 @@ class InlineRunner:
         if asks_for_process(outcome):
             return in_new_process(job, lambda: self._run_in_child(job, envelope))
         self._collector.after_job(time.monotonic() - began, has_copies=has_copies(envelope))
-        return with_advice(outcome, job.claimed.queue) if isinstance(outcome, Failed) else outcome
+        return outcome
 
     def _run_here(self, job: RunningJob, envelope: Envelope) -> Outcome:
         cancel = CancelScope()

@@ -162,7 +162,6 @@ class JobProject:
         """Finish the preparation, once the function has been loaded."""
         if self.modules is not None:
             self.modules.begin()
-            self._ending.callback(self.modules.note_disturbance)
         self._finish_settings()
 
     def close(self) -> None:

@@ -7,11 +7,6 @@ from support.submitting import Submitter
 
 DRAW = "import random, numpy as np\ndef draw():\n    return random.random()"
 SEEDING = "import random, numpy\ndef train():\n    random.seed(1)\n    numpy.random.seed(1)\n    return 1\n"
-NEEDS_MAIN_THREAD = {
-    "handler": "signal.signal(signal.SIGUSR1, print)",
-    "wakeup": "signal.set_wakeup_fd(signal.set_wakeup_fd(-1))",
-    "loop": "asyncio.new_event_loop().add_signal_handler(signal.SIGUSR1, print)",
-}
 
 
 @pytest.fixture(scope="module")
@@ -38,32 +33,6 @@ def test_only_a_seed_of_the_notebook_gets_a_hint_and_only_if_the_job_sets_none(n
     for call in ("work.train()", "late()", "script()"):
         assert "seed" not in nb.submit(call, flags="--text"), call
         nb.result()
-
-
-def test_an_error_from_the_jobs_own_thread_gets_no_advice(nb):
-    cell = (
-        "def work():\n    return ThreadPoolExecutor().submit(signal.signal, signal.SIGUSR1, print).result()"
-    )
-    nb.enter({}, "import signal\nfrom concurrent.futures import ThreadPoolExecutor", cell)
-    nb.submit("work()")
-    error = nb.kernel.run("%lakeshore result job --timeout 60").text
-    assert "main thread" in error and "--process" not in error
-
-
-def test_a_job_that_needs_the_main_thread_works_after_the_advised_commands(nb):
-    functions = [f"def {name}():\n    {code}\n    return 1" for name, code in NEEDS_MAIN_THREAD.items()]
-    awaiting = (
-        "async def awaiting():\n    asyncio.get_running_loop().add_signal_handler(10, print)\n    return 1"
-    )
-    nb.enter({}, "import asyncio, signal", *functions, awaiting)
-    calls = [f"{name}()" for name in (*NEEDS_MAIN_THREAD, "awaiting")]
-    for call in calls:
-        nb.submit(call)
-        error = nb.kernel.run("%lakeshore result job --timeout 60").text
-        assert "--process" in error, error
-    commands = dict.fromkeys(each for each in error.split("`") if each.startswith("%lakeshore worker"))
-    nb.ok(*commands)
-    assert [nb.call(call) for call in calls] == [1] * len(calls)
 
 
 def test_both_attempts_to_sweep_a_script_are_told_how(nb):

@@ -169,9 +169,6 @@ class JobModules(abc.ABC):
             for names, saved in before:
                 names.update({key: value for key, value in saved.items() if not key.startswith("__")})
 
-    def note_disturbance(self) -> None:  # noqa: B027 - only a thread can be disturbed
-        """Tell the user if other code has changed the job's modules."""
-
     def close(self) -> None:
         """Take the submitter's changes back. The functions of a copy keep working for whoever has them."""
         self.is_open = False

@@ -20,7 +20,6 @@ from lakeshore.analysis.modules import find_source, is_own, namespace_of
 from lakeshore.analysis.source_scan import is_inert, words_in
 from lakeshore.base.patching import Assigned
 from lakeshore.base.processes.identity import this_process
-from lakeshore.base.text import some
 from lakeshore.functions.project import changes, forwarding, module_origins, running
 from lakeshore.functions.project.fingerprints import remembering
 from lakeshore.functions.project.import_path import read_file
@@ -146,19 +145,6 @@ class ModulesOfThread(JobModules):
         for name in self._own & sys.modules.keys():
             forwarding.forward(name, self.token)
         super().open()
-
-    def note_disturbance(self) -> None:
-        """Tell the user if a shared module has changed while the job ran."""
-        plan = self._plan
-        if plan is None or "surroundings" not in self.project or plan.is_current():
-            return
-        with self.hidden():
-            names = [name for name, state in plan.shared.items() if _state_of(name) != state]
-        if names:
-            self._note(
-                f"the module {some(sorted(names))} changed while this job ran, and a job on a thread shares "
-                "that module with the notebook. To separate them, start the worker with --process"
-            )
 
     def close(self) -> None:
         """End the forwarding."""
