@@ -31,11 +31,6 @@ _ON_USE: Final = ("__call__", "__iter__", "__next__", "__getitem__", "__enter__"
 class Mentions:
     """A guess at what some code uses. It takes a bounded time, and runs none of that code.
 
-    Parameters
-    ----------
-    without : iterable
-        The functions that the code names, but is known not to call.
-
     Attributes
     ----------
     names : set of str
@@ -44,22 +39,17 @@ class Mentions:
         The names of attributes and keyword arguments, and the words in strings.
     """
 
-    def __init__(self, without: Iterable[object] = ()) -> None:
+    def __init__(self) -> None:
         self.names: set[str] = set()
         self.words: set[str] = set()
-        self._without = {id(each): each for each in without}
         self._release()
 
     def _release(self) -> None:
         """Drop the objects that were examined, which running code may want to free."""
-        self._seen = self._without.copy()
+        self._seen: dict[int, object] = {}
         self._functions: deque[FunctionType] = deque()
         self._methods: dict[str, dict[int, Any]] = {}  # of the user's classes, until the code names them
         self._search = Search(_MOST_OBJECTS, most_items=100, skips=_is_opaque)
-
-    def matches(self, pattern: str) -> bool:
-        """Return whether a regular expression matches the start of one of the `names`."""
-        return any(map(re.compile(pattern).match, self.names))
 
     def add_statement(self, code: CodeType, namespace: Mapping[str, Any]) -> None:
         """Add top-level code, without the bodies of the functions that it only defines."""

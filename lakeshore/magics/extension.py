@@ -25,7 +25,6 @@ from lakeshore.magics.line_commands import LineCommands
 from lakeshore.magics.overview import overview
 from lakeshore.notebook import detached_workers, first_line
 from lakeshore.notebook.arguments import HelpWanted
-from lakeshore.notebook.disturbances.watch import WATCH
 from lakeshore.notebook.interrupts import repeating_lost_interrupts
 from lakeshore.notebook.panels import renewal
 from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
@@ -205,7 +204,6 @@ def load(ipython: Any) -> None:
     ipython.register_magics(magics)
     completion.matchers_of(ipython).append(magics.matcher)
     session_of(ipython).start_recording(ipython)
-    WATCH.start(ipython)
     session_of(ipython).hook.start()
     session_of(ipython).hashes.start()
     watch_debugger(ipython, LakeshoreMagics.lakeshore.__code__)
@@ -239,6 +237,5 @@ def _remove(ipython: Any) -> None:
     first_line.remove_transformers(ipython)
     session_of(ipython).hashes.stop()
     session_of(ipython).hook.stop()
-    WATCH.stop()
     session_of(ipython).stop_recording()
     Detached.command = "lakeshore cancel"

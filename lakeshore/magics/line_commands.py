@@ -26,7 +26,6 @@ from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.magics import commands
 from lakeshore.magics.overview import overview
 from lakeshore.notebook import job_refs
-from lakeshore.notebook.disturbances.cancels import wait_for_threads
 from lakeshore.notebook.notes import abridged
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.planes import answers, impatient, plane_of, switch_to
@@ -277,7 +276,6 @@ class LineCommands:
             for plane, ids in _jobs_to_change("cancel", options, names)
             for id, is_cancelled in actions.cancel(plane, ids).items()
         ]
-        say(wait_for_threads({str(row["id"]) for row in rows if row["state"] == "cancelled"}))
         return Table(rows, ("id", "cancelled", "state"), empty="nothing to cancel")
 
     def _interrupt(self, options: argparse.Namespace, names: dict[str, Any]) -> Table:

@@ -23,7 +23,7 @@ from typing import Any, Final, Literal
 from urllib.parse import unquote, urlsplit
 
 from lakeshore import settings
-from lakeshore.base import posix, thread_jobs
+from lakeshore.base import posix
 from lakeshore.base.file_names import words_of
 from lakeshore.ids import NEW_ID_EVENT
 from lakeshore.tracking import stamps
@@ -254,8 +254,6 @@ def audit(event: str, arguments: tuple[Any, ...], events: Container[str] = _hear
     # Every call of `id` gets here. `events` is a parameter because Python sets the globals to None at exit.
     if event not in events:
         return
-    if event == "os.chdir" and thread_jobs and thread_jobs.before_chdir:
-        thread_jobs.before_chdir()
     if not (_listeners or _event_listeners):
         return
     try:

@@ -136,20 +136,16 @@ def test_a_job_cannot_prompt_in_a_cell(kernels: Callable[[], Kernel]) -> None:
     assert "raw_input" not in kernel.value("list(vars(get_ipython().kernel))")
 
 
-def test_the_workers_line_is_kept_up_and_suggests_process(kernels: Callable[[], Kernel]) -> None:
+def test_the_workers_line_is_kept_up(kernels: Callable[[], Kernel]) -> None:
     kernel = kernels()
     first = kernel.run("%lakeshore worker start gpu")
     assert "running, 0 executed" in first.static_text
-    came = kernel.run(
-        "%%lakeshore submit gpu -q\nimport ctypes\nctypes.PyDLL(None).usleep(1_600_000)"
-    ).messages.copy()
+    came = kernel.run("%%lakeshore submit gpu -q\n1 + 1").messages.copy()
     said = ""
-    # The hint may arrive while the line still names the job, and may belong to any request.
-    while "running, 1 executed\n" not in said or "GIL" not in said:
+    while "running, 1 executed" not in said:  # the update may belong to any request
         message = came.pop(0) if came else kernel.receive()
         if message["msg_type"] == "update_display_data":
             said = message["content"]["data"]["text/plain"]
-    assert "--process" in said
     again = kernel.run("%lakeshore worker start gpu")
     places = [
         message["content"]["transient"]["display_id"]

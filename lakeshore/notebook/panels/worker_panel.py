@@ -1,10 +1,9 @@
-"""The status line of a worker in a notebook, and its hints about jobs that disturb the kernel."""
+"""The status line of a worker in a notebook."""
 
 from __future__ import annotations
 
 import contextlib
 import html
-import os
 import threading
 import time
 import weakref
@@ -13,19 +12,14 @@ from typing import NamedTuple, Protocol, runtime_checkable
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import duration, zoned_timestamp
 from lakeshore.errors import DispatchError
-from lakeshore.notebook.disturbances.cancels import StopTimer
 from lakeshore.notebook.panels.displays import Display
 from lakeshore.notebook.panels.surface import UI_THREAD, surface
-from lakeshore.notebook.render.status_line import note_html
 from lakeshore.notebook.tables import NO_MATH
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.contract import Plane
 
 UPDATE_SECONDS = 1.0
 """Interval between updates of a worker's status line."""
-LAG_SECONDS = 1.0
-"""If a job in a thread blocks the kernel for longer than this, a hint suggests `--process`."""
-_LAG_TICK = 0.25
 _STYLE = (
     "font-family:var(--jp-code-font-family,monospace);font-size:var(--jp-code-font-size,13px);padding:2px 0"
 )
@@ -104,13 +98,10 @@ class WorkerPanel:
         self._kind = kind
         self._queue = worker.queue
         self._display = Display()
-        self.hint = ""
-        self._stop_timer = StopTimer()
         self._job: _RunningJob | None = None
         self._last_text = ""
         self._next = 0.0
         self._over = threading.Event()
-        self._lag_thread: threading.Thread | None = None
 
     @property
     def over(self) -> bool:
@@ -125,9 +116,6 @@ class WorkerPanel:
             return
         self._over.clear()
         UI_THREAD.add(self)
-        if "thread" in self._kind and (self._lag_thread is None or not self._lag_thread.is_alive()):
-            self._lag_thread = threading.Thread(target=self._watch_lag, name="lakeshore-lag", daemon=True)
-            self._lag_thread.start()
 
     def is_late(self, since: float) -> bool:
         """Return whether the line is older than `since`. If so, the next tick updates it."""
@@ -155,15 +143,11 @@ class WorkerPanel:
         self._over.set()
 
     def text(self) -> str:
-        """Return the status line, followed by the hint if there is one."""
+        """Return the status line."""
         worker = self._worker()
         if worker is None:
             return f"worker for {self._queue!r} ({self._kind}): stopped"
-        line = worker_line(worker, self._kind, self._describe_job(worker.current))
-        hint = self._stop_timer.note(worker.current) or self.hint
-        if hint and worker.running:
-            return f"{line}\n{hint}"
-        return line
+        return worker_line(worker, self._kind, self._describe_job(worker.current))
 
     def _describe_job(self, id: str | None) -> str | None:
         if id is None:
@@ -193,50 +177,13 @@ class WorkerPanel:
         symbol = "○"
         as_of = ""
         lifetime = ""
-        warning = ""
         if worker is not None and worker.running:
             symbol = "●"
             if self._job is not None:
                 as_of = f", as of {zoned_timestamp(time.time())}"
             if not (isinstance(worker, _Managed) and worker.is_detached):
                 lifetime = " · stops with this kernel"
-            text, _, hint = text.partition("\n")
-            if hint:
-                warning = note_html(hint)
         return (
             f'<div class="lakeshore-worker {NO_MATH}" role="status" style="{_STYLE}">'
-            f"{symbol} {html.escape(text)}{as_of}{lifetime}{warning}</div>"
+            f"{symbol} {html.escape(text)}{as_of}{lifetime}</div>"
         )
-
-    def _watch_lag(self) -> None:
-        """Detect a job that holds the GIL by measuring how late this thread wakes from a sleep."""
-        while True:
-            worker = self._worker()
-            if worker is None or not worker.running:
-                return
-            executed = worker.executed
-            job = worker.current
-            del worker  # this thread must not keep the worker alive while it sleeps
-            began = time.monotonic()
-            if self._over.wait(_LAG_TICK):
-                return
-            late = time.monotonic() - began - _LAG_TICK
-            if late > LAG_SECONDS and hasattr(os, "fork"):  # Windows has no --process
-                self._explain_lag(late, job, executed)
-
-    def _explain_lag(self, seconds: float, job_before: str | None, executed_before: int) -> None:
-        """Set the hint if the worker ran a job while the kernel was blocked."""
-        worker = self._worker()
-        if worker is None:
-            return
-        job = job_before or worker.current
-        if not job:
-            if worker.executed == executed_before:
-                return
-            job = "a job"  # it started and finished during the sleep
-        self.hint = (
-            f"the kernel was blocked for {duration(seconds)} because {job} held the GIL. To keep "
-            f"the notebook responsive, run %lakeshore worker stop {self._queue}, then "
-            f"%lakeshore worker start {self._queue} --process"
-        )
-        self._next = 0.0

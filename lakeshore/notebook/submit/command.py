@@ -39,7 +39,6 @@ from lakeshore.functions.arguments import read_calls
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
 from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.notebook import detached_workers, job_refs, whole, windows
-from lakeshore.notebook.disturbances.watch import WATCH
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
 from lakeshore.notebook.submit.assigning import assign_ids, variables_of
@@ -396,7 +395,6 @@ def _make_calls(
     make_shape = eval(expression, namespace)  # noqa: S307 - the user's own cell
     make_shape.__code__ = make_shape.__code__.replace(co_name="<module>", co_qualname="<module>")
     shape = make_shape(collect)
-    WATCH.has_run(expression, namespace, [call.fn for call in calls])
     if not calls:
         raise UsageError(f"there is nothing to submit, because evaluating {plan.label} produced no calls")
     return shape, calls
@@ -411,7 +409,6 @@ def _run_locally(code: CodeType, namespace: dict[str, Any]) -> None:
     __tracebackhide__ = True
     coroutine = eval(code, namespace)  # noqa: S307 - the user's own cell
     if coroutine is None:
-        WATCH.has_run(code, namespace)
         return
     loop = asyncio.new_event_loop()
     task = loop.create_task(coroutine)

@@ -1,5 +1,7 @@
 """`Mentions` finds the functions of libraries that a statement may call."""
 
+import re
+
 import pytest
 
 from lakeshore.analysis.mentions import Mentions
@@ -31,7 +33,7 @@ def draws(statement):
     exec(DEFINITIONS, namespace)
     found = Mentions()
     found.add_statement(compile(f"{statement}\n", "<cell>", "single"), namespace)
-    return found.matches(r"random\.[a-z]")
+    return any(re.match(r"random\.[a-z]", name) for name in found.names)
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,7 @@
-"""The status line of a kernel's worker: its text, when it is sent, and the hint about `--process`."""
+"""The status line of a kernel's worker: its text, and when it is sent."""
 
 from __future__ import annotations
 
-import ctypes
-import sysconfig
-import threading
 import time
 from typing import Any
 
@@ -83,26 +80,6 @@ def test_the_panel_keeps_no_worker_alive(sent: list[tuple[str, bool]]) -> None:
     assert "stopped" in panel.text()
 
 
-@pytest.mark.skipif(bool(sysconfig.get_config_var("Py_GIL_DISABLED")), reason="this build has no GIL")
-def test_a_blocked_kernel_suggests_process(
-    sent: list[tuple[str, bool]], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("lakeshore.notebook.panels.worker_panel.LAG_SECONDS", 0.1)
-    worker = Fake()
-    worker.current = "01JOB"
-    panel = WorkerPanel(worker, None, "thread")
-    watch = threading.Thread(target=panel._watch_lag, daemon=True)
-    watch.start()
-    end = time.monotonic() + 60
-    while not panel.hint and time.monotonic() < end:
-        ctypes.PyDLL(None).usleep(500_000)  # a call through PyDLL holds the GIL
-        watch.join(0.1)
-    panel.close()
-    watch.join(60)
-    assert "01JOB" in panel.hint
-    assert "--process" in panel.text()
-
-
 def test_the_names_of_jobs_and_one_panel_a_worker(nb: Notebook, sent: list[tuple[str, bool]]) -> None:
     nb("%%lakeshore submit gpu -q\ndef train(): return 1")
     worker = Fake()
@@ -173,6 +150,5 @@ def test_a_worker_shown_without_a_kernel_is_text_once(sent: list[tuple[str, bool
     with queue.worker() as worker:
         panel = show_worker(worker)
         assert not panel.over
-        assert panel._lag_thread is None
     queue.plane.close()
     assert len(sent) == 1
