@@ -34,7 +34,7 @@ from lakeshore.planes.default import open_plane, require_own_workers
 from lakeshore.planes.owners import FAIR
 from lakeshore.planes.workers import Share
 from lakeshore.worker import os_process, time_limit
-from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE, THREAD_INSTEAD, Event, WorkerOptions
+from lakeshore.worker.options import DRAIN, DRAIN_AT_ONCE, RETRIES, THREAD_INSTEAD, Event, WorkerOptions
 from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
@@ -162,7 +162,13 @@ def parser() -> _Parser:
         default=30.0,
         help="if this worker dies, its jobs are retried after this many seconds (default: 30)",
     )
-    add("--retries", type=_count, default=1, metavar="N", help="retries for a failed job (default: 1)")
+    add(
+        "--retries",
+        type=_count,
+        default=RETRIES,
+        metavar="N",
+        help="retries for a failed job (default: 1, which a job of the submit magic gets only after a crash)",
+    )
     add(
         "--backoff",
         **seconds,

@@ -32,7 +32,7 @@ from lakeshore.states import State
 from lakeshore.worker import os_process
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob
-from lakeshore.worker.options import Event, Rules, WorkerOptions
+from lakeshore.worker.options import RETRIES, Event, Rules, WorkerOptions
 from lakeshore.worker.reporting.journals import Flusher
 from lakeshore.worker.slot import CLAIM_WAIT, Shared, Slot
 
@@ -57,7 +57,7 @@ def run_worker(
     registry: Mapping[str, Callable[..., Any]] | None = None,
     once: bool = False,
     poll: float = 0.05,
-    retries: int = 1,
+    retries: int = RETRIES,
     stop: Callable[[], bool] | None = None,
     allow_pickled: bool | None = None,
     runtime_policy: str = "minor",
@@ -90,7 +90,8 @@ def run_worker(
     poll : float
         The minimum interval between two claims while the worker is idle, in seconds.
     retries : int
-        How many times to retry a failed job, unless the job sets its own `retries`.
+        How many times to retry a failed job, unless the job sets its own `retries`. Unless you pass this
+        argument, a job of ``%%lakeshore submit`` is retried only if its process has died.
     stop : callable, optional
         Called between jobs and while a job runs. Once it returns True, the worker takes no new jobs, and
         running jobs have `grace` seconds to finish.

@@ -25,6 +25,13 @@ THREAD_INSTEAD: Final = (
 )
 
 
+class DefaultRetries(int):
+    """A number of retries that no user has asked for. See `lakeshore.worker.outcome.retries_of_worker`."""
+
+
+RETRIES: Final = DefaultRetries(1)
+
+
 @dataclass(frozen=True, slots=True)
 class Rules:
     """The rules for which functions a worker may run, and where the files of its jobs are.
@@ -112,7 +119,7 @@ class WorkerOptions:
     registry: Mapping[str, Callable[..., Any]] = field(default_factory=dict)
     once: bool = False
     poll: float = 0.05
-    retries: int = 1
+    retries: int = RETRIES
     stop: Callable[[], bool] | None = None
     allow_pickled: bool | None = None
     runtime_policy: str = "minor"

@@ -24,6 +24,7 @@ from lakeshore.planes.base import capabilities, end_each
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, ClaimSpec, Ended, Ending, Plane
 from lakeshore.planes.owners import FAIR
 from lakeshore.states import State
+from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.resumable import resumes
 from lakeshore.worker import lost_work, time_limit
 from lakeshore.worker.batching import Batching
@@ -43,6 +44,7 @@ from lakeshore.worker.outcome import (
     ending,
     failed,
     read_job,
+    retries_of_worker,
 )
 from lakeshore.worker.reporting import beginnings, positions
 from lakeshore.worker.reporting.journals import Flusher, write_result
@@ -289,6 +291,7 @@ class Slot:
         shared, options = self._shared, self._shared.options
         began = time.monotonic()
         job_options, losses, name = NO_OPTIONS, 0, ""
+        cfg: JobConfig = {}
         is_resumable = False
         try:
             outcome: Outcome | None
@@ -297,6 +300,7 @@ class Slot:
                 outcome = job
             else:
                 envelope, job_options = job
+                cfg = envelope.cfg
                 log = options.log and job_options.log
                 outcome = None
                 if envelope.content and capabilities(shared.plane).content_store is None:
@@ -332,9 +336,8 @@ class Slot:
         is_interrupted = self.running is not None and self.running.interrupted_at is not None
         if is_interrupted:  # the plane cancels the job unless it has succeeded
             job_options = replace(job_options, retries=0)
-        end = ending(
-            outcome, claimed, job_options, retries=options.retries, backoff=options.backoff, losses=losses
-        )
+        retries = retries_of_worker(options.retries, cfg, outcome)
+        end = ending(outcome, claimed, job_options, retries=retries, backoff=options.backoff, losses=losses)
         end = minimal.feasible(shared.plane, end)
         if end.verb == "nack" and not isinstance(outcome, Done) and outcome.post_mortem is not None:
             self._save_post_mortem(claimed, outcome.post_mortem)

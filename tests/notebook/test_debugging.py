@@ -256,7 +256,7 @@ def test_the_first_error_is_shown_and_opened_while_the_retry_runs(kernel, q):
     tried = lakeshore.run.attempt
     return spin(1) if tried > 1 else {{}}['first try']
 job = flaky()"""
-    kernel.ok(f"%%lakeshore submit process --quiet\n{cell}")
+    kernel.ok(f"%%lakeshore submit process --retries 1 --quiet\n{cell}")
     wait_until((kernel.folder / "started").exists)
     shown = kernel.run("%lakeshore stream job --text").text
     assert "an earlier attempt failed with KeyError" in shown

@@ -116,7 +116,8 @@ def add_submit(p: Parser) -> None:
         "--retries",
         type=int,
         metavar="N",
-        help="retries after a failure (default: the worker's own retries setting, which defaults to 1)",
+        help="retries after an exception, a timeout or a crash (default: one after a crash, and otherwise "
+        "none, unless the worker has its own --retries)",
     )
     add("--timeout", type=duration, metavar="SECONDS", help="time limit for each attempt")
     add(

@@ -87,7 +87,7 @@ def test_ranks_get_the_project_and_the_files_of_all_come_back(connected, lab):
 
 @pytest.mark.long
 def test_a_sharded_checkpoint_reaches_all_ranks(connected, connect, tmp_path):
-    connected.ok(f"{SUBMIT} -w --out job\nshards()")
+    connected.ok(f"{SUBMIT} --retries 1 -w --out job\nshards()")
     q = lakeshore.SyncQueue("ranks", dispatch=connect(queue="ranks", gpus_per_worker=2))
     job = connected.value("str(job)")
     assert q.status(job)["attempt"] == 2
