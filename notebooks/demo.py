@@ -90,15 +90,6 @@ class Follower(threading.Thread):
         say(f"result: {shown(result)}")
 
 
-def for_this_system(folder: Path) -> Path:
-    """Return the notebook, or for Windows a copy in `folder` whose worker is a thread."""
-    if os.name != "nt":
-        return NOTEBOOK
-    copy = folder / NOTEBOOK.name
-    copy.write_bytes(NOTEBOOK.read_bytes().replace(b"start gpu --process", b"start gpu"))
-    return copy
-
-
 def lab_command(home: Path, notebook: str) -> str:
     """Return the command that opens a notebook with the demo's jobs. On Windows, it is for PowerShell."""
     if os.name == "nt":
@@ -125,7 +116,7 @@ def main() -> int:
     follower = Follower(database, options.started)
     follower.start()
     say(f"running {NOTEBOOK.relative_to(HERE.parent)} in a kernel")
-    execute(for_this_system(home), saved, home)
+    execute(NOTEBOOK, saved, home)
     follower.stop()
     follower.join(60)
     if follower.error is not None:

@@ -280,10 +280,12 @@ def _worker(p: Parser) -> None:
     start.add_argument("queue", metavar="QUEUE")
     how = start.add_mutually_exclusive_group()
     how.add_argument(
-        "--threads", type=positive_integer, default=1, metavar="N", help="number of threads (default: 1)"
+        "--threads", type=positive_integer, default=1, metavar="N", help="run N jobs at a time (default: 1)"
     )
     how.add_argument(
-        "--process", action="store_true", help="use a separate process, for jobs that hold the GIL"
+        "--process",
+        action="store_true",
+        help="run the worker, and with it calls of the Python API, outside the kernel",
     )
     how.add_argument(
         "--detach", action="store_true", help="use a process that keeps running after the kernel exits"

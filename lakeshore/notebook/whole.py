@@ -12,9 +12,7 @@ import importlib
 import inspect
 import linecache
 import marshal
-import os
 import sys
-import threading
 from collections.abc import Awaitable, Callable, Mapping
 from types import CodeType, FunctionType
 from typing import Any
@@ -28,8 +26,6 @@ RESULT = "__lakeshore_result__"
 """The variable for the cell's last value, or in a generator the parameter that receives `settle`."""
 WATCH = "__lakeshore_watch__"
 """The function that gets, and returns, each value that the cell seems never to run."""
-_PROCESS_TOKEN = os.urandom(8)
-"""Tells this process from one with the same pid elsewhere. A laptop's host name may change."""
 
 
 def make_function(
@@ -78,13 +74,8 @@ def _starting_from(states: Mapping[str, Any]) -> Callable[..., Any]:
 
     The wrapper is a local function, so it is pickled by value, together with the states.
     """
-    kernel = os.getpid(), _PROCESS_TOKEN
 
     def start_seeded(cell: tuple[bytes, str, str], namespace: dict[str, Any]) -> Any:
-        token = getattr(importlib.import_module("lakeshore.notebook.whole"), "_PROCESS_TOKEN", None)
-        is_in_kernel = (os.getpid(), token) == kernel
-        if is_in_kernel and threading.current_thread() is not threading.main_thread():
-            return start(cell, namespace)  # the generators are shared with cells that may be running
         with contextlib.ExitStack() as restore:
             for name, state in states.items():
                 try:

@@ -71,11 +71,6 @@ class _Function(NamedTuple):
     describe: _Describe
 
 
-_OF_THE_PROCESS: Final = (
-    _Function("os", "putenv", _as("os.putenv")),
-    _Function("os", "chdir", _as("os.chdir")),
-    _Function("os", "fchdir", _as("os.chdir")),
-)
 _OPENING: Final = (
     _Function("io", "open", _open),
     _Function("os", "open", _os_open),
@@ -285,7 +280,7 @@ def _renew_lock() -> None:
 
 _lock = RLock()
 posix.after_fork(_renew_lock)
-_of_the_process: Final = _Wrappers(_OF_THE_PROCESS)
+_of_the_process: Final = _Wrappers([_Function("os", "putenv", _as("os.putenv"))])
 _opening: Final = _Openers(_OPENING)
 _with_effects: Final = _Wrappers(_WITH_EFFECTS)
 _of_own_modules: Final = _OfOwnModules((*_OPENING, *_WITH_EFFECTS), _own_modules)

@@ -93,8 +93,8 @@ class Shell:
         self.user_ns = {}
 
 
-def test_each_shell_is_restored_by_itself_and_chdir_by_the_last():
-    before = os.chdir
+def test_each_shell_is_restored_by_itself_and_putenv_by_the_last():
+    before = os.putenv
     first, second = Shell(), Shell()
     records = [LightRecord(first), LightRecord(second)]
     for record in records:
@@ -103,7 +103,7 @@ def test_each_shell_is_restored_by_itself_and_chdir_by_the_last():
     assert ("run_code" in vars(first), "run_code" in vars(second)) == (False, True)
     records[1].stop()
     assert "run_code" not in vars(second)
-    assert os.chdir is before
+    assert os.putenv is before
 
 
 def test_a_read_only_method_of_the_shell_is_left_alone():

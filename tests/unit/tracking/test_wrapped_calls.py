@@ -182,11 +182,11 @@ def test_a_wrapper_acts_like_its_original(light):
     assert list(map(id, pickle.loads(pickled))) == list(map(id, originals)) * 2
 
 
-@pytest.mark.parametrize(("path", "kind"), [("missing", FileNotFoundError), (None, TypeError)])
-def test_an_error_has_no_frame_of_the_wrapper(light, path, kind):
-    assert not inspect.isbuiltin(os.chdir)
+@pytest.mark.parametrize(("name", "kind"), [("a=b", ValueError), (None, TypeError)])
+def test_an_error_has_no_frame_of_the_wrapper(light, name, kind):
+    assert not inspect.isbuiltin(os.putenv)
     with pytest.raises(kind) as raised:
-        os.chdir(path)
+        os.putenv(name, "")
     assert [frame.filename for frame in traceback.extract_tb(raised.tb)] == [__file__]
 
 
