@@ -12,5 +12,6 @@ ACCEPTED = frozenset(
         "root may read any directory",  # CI is root, and the workflow runs this test as another user
         "no IPv6 here",  # no installation can add these to a machine
         "this kernel has no routing rules",
+        "needs an NVIDIA GPU",  # tests/gpu/README.md explains how to run these by hand
     }
 )

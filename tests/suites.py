@@ -6,7 +6,7 @@ The gate, which each change must pass, consists of the quick tests and the selec
 
 PATHS = {  # the first match counts
     "cells": ("tests/notebook/", "tests/differential/", "tests/unit/cells/", "tests/unit/notebook/"),
-    "libraries": ("tests/libraries/", "notebooks/15_ranks.ipynb"),
+    "libraries": ("tests/libraries/", "tests/gpu/", "notebooks/15_ranks.ipynb"),
     "hosts": ("tests/kernel/", "tests/integration/connect/", "tests/unit/kernel/"),
     "browser": ("tests/browser/",),
     "versions": ("tests/versions/",),
