@@ -16,6 +16,8 @@ from lakeshore.errors import LakeshoreError, NotSupported
 NO_FOLLOW: Final[int] = getattr(os, "O_NOFOLLOW", 0)
 NO_BLOCK: Final[int] = getattr(os, "O_NONBLOCK", 0)
 """Flags for `os.open`, or 0 if the platform lacks them."""
+SIGKILL: Final[int] = getattr(signal, "SIGKILL", signal.SIGTERM)
+"""On Windows, `os.kill` ends a process at once with either signal."""
 
 
 def require(what: str, instead: str = "") -> None:

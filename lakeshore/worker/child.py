@@ -10,16 +10,12 @@ from __future__ import annotations
 import _signal  # type: ignore[import-not-found]
 import atexit
 import contextlib
-import fcntl
 import gc
 import io
 import os
-import select
 import signal
 import socket
-import struct
 import sys
-import termios
 import threading
 import time
 from collections import deque
@@ -31,6 +27,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TextIO, TypeVar
 
 from lakeshore import wire
+from lakeshore.base import posix
 from lakeshore.base.locks import Lock, RLock
 from lakeshore.errors import ClaimLost, DispatchError, JobCancelled, UnknownInvocation
 from lakeshore.functions import transport
@@ -40,7 +37,7 @@ from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.worker import job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
-from lakeshore.worker.children import gpu_use, pipe
+from lakeshore.worker.children import gpu_use, pipe, polling
 from lakeshore.worker.children.outdated import OutdatedProcess, asks_for_process
 from lakeshore.worker.display import log_item
 from lakeshore.worker.execute import perform
@@ -58,7 +55,6 @@ if TYPE_CHECKING:
     from lakeshore.worker.content import ChildContent
 
 _PR_SET_PDEATHSIG: Final = 1
-_NO_BYTES: Final = bytes(struct.calcsize("i"))
 _PRINT_WAIT: Final = 1.0
 _THREAD_WAIT: Final = 1.0
 _SEND_BYTES: Final = 64 * 1024
@@ -123,7 +119,7 @@ class ParentPipe:
     def __init__(self, sock: socket.socket) -> None:
         self._socket, self.process = sock, os_process.process_token()
         self._lock = Lock()
-        os.register_at_fork(after_in_child=sock.close)
+        posix.after_fork(sock.close)
 
     def send(self, *message: Any) -> None:
         """Send one complete message.
@@ -316,7 +312,7 @@ class Reports:
             self.close()
             self.end("leaving")
         finally:
-            os.kill(os.getpid(), signal.SIGKILL)
+            os.kill(os.getpid(), posix.SIGKILL)
             os._exit(1)
 
     def remember(self, value: Any) -> None:
@@ -431,6 +427,7 @@ class _Stream:
                 open(self._descriptor, "wb", buffering=0, closefd=False),  # noqa: SIM115 - it stays open
                 encoding="utf-8",
                 errors="backslashreplace",
+                newline="\n",
                 write_through=True,
             )
             setattr(sys, self._name, self._stream)
@@ -438,7 +435,7 @@ class _Stream:
 
     def unread(self) -> bool:
         """Return whether the parent has yet to read some printed text. This works only on Linux."""
-        return fcntl.ioctl(self._copy, termios.FIONREAD, _NO_BYTES) != _NO_BYTES
+        return sys.platform == "linux" and polling.n_unread(self._copy) > 0
 
 
 class ChildMain:
@@ -446,12 +443,12 @@ class ChildMain:
 
     def __init__(self, sock: socket.socket, grants: int, life: int) -> None:
         self._inbox = pipe.Inbox(sock, views=True)
-        self._arrivals = select.poll()
-        self._arrivals.register(sock, select.POLLIN)
+        self._arrivals = polling.poll()
+        self._arrivals.register(sock, polling.POLLIN)
         self._messages: deque[list[Any]] = deque()
         self._replies: deque[Any] = deque()
-        self._grants, self._granted = grants, select.poll()
-        self._granted.register(grants, select.POLLIN)
+        self._grants, self._granted = grants, polling.poll()
+        self._granted.register(grants, polling.POLLIN)
         self._number = 0  # the sequence number of the current job, modulo `pipe.DRAINS`
         self._line = ParentPipe(sock)
         self._life = life
@@ -474,7 +471,7 @@ class ChildMain:
     def serve(self) -> None:
         """Run jobs until the parent closes the socket."""
         signal.signal(signal.SIGTERM, self._on_term)
-        os.register_at_fork(after_in_child=self._restore_interrupts)
+        posix.after_fork(self._restore_interrupts)
         watch.start(self._is_draining, self._read_life)
         while self._inbox.receive():
             self._messages.extend(self._inbox.take())
@@ -566,8 +563,8 @@ class ChildMain:
 
     def _is_draining(self) -> bool:
         """Return whether the parent has announced a drain. The signal handler may have consumed the byte."""
-        noticed = select.poll()  # one for each call, because two threads cannot use the same one at once
-        noticed.register(self._life, select.POLLIN)
+        noticed = polling.poll()  # one for each call, because two threads cannot use the same one at once
+        noticed.register(self._life, polling.POLLIN)
         return bool(noticed.poll(0)) or self._draining
 
     def _take_rules(self, root: str, gates: dict[str, Any], registry: dict[str, Any], holder: str) -> None:
@@ -698,7 +695,7 @@ class ChildMain:
     def _read_life(self) -> bool:
         """Return whether the parent wants to stop the current job, and note an announced drain."""
         try:
-            numbers = os.read(self._life, 64)
+            numbers = polling.read(self._life, 64)
         except BlockingIOError:
             numbers = b""
         self._draining = self._draining or pipe.DRAINS in numbers
@@ -752,7 +749,7 @@ def _die_with_parent(parent: int, hang_up: int) -> None:
         import ctypes
 
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != parent:
+    if sys.platform != "win32" and os.getppid() != parent:
         os._exit(1)
     os_process.kill_on_hang_up(hang_up, os.getpid())
 
@@ -760,7 +757,7 @@ def _die_with_parent(parent: int, hang_up: int) -> None:
 def _take_stdin() -> int:
     """Return a descriptor for stdin, to which the parent writes the number of the job that it stops."""
     life = os.dup(0)
-    os.set_blocking(life, False)
+    polling.unblock(life)
     with Path(os.devnull).open("rb") as nothing:
         os.dup2(nothing.fileno(), 0)
     return life

@@ -40,7 +40,7 @@ def reuse_memory() -> None:
     """
     import ctypes
 
-    with contextlib.suppress(AttributeError):
+    with contextlib.suppress(AttributeError, TypeError):  # macOS and Windows
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES // 2)
         mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
@@ -104,7 +104,8 @@ def end_by_default() -> None:
     The signal is blocked during the fork, because Python loses a signal that reaches the child before the
     child's fork hooks have run.
     """
-    os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_reset)
+    if hasattr(os, "fork"):
+        os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_reset)
 
 
 def kill_on_hang_up(pipe: int, target: int) -> None:
@@ -116,8 +117,12 @@ def kill_on_hang_up(pipe: int, target: int) -> None:
     os.set_inheritable(pipe, False)
 
     def watch() -> None:
+        if sys.platform == "win32":
+            from lakeshore.worker.children.windows import raise_signals
+
+            raise_signals(pipe)
         os.read(pipe, 1)
-        os.kill(target, signal.SIGKILL)
+        os.kill(target, posix.SIGKILL)
 
     threading.Thread(target=watch, name="lakeshore-life", daemon=True).start()
 

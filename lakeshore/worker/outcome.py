@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 TRACEBACK_LIMIT: Final = 64 * 1024
 MESSAGE_LIMIT: Final = 16 * 1024
+_WINDOWS_ERRORS: Final = 0xC0000000
 KILL_AFTER: Final = 5.0
 """Seconds between SIGTERM and SIGKILL when a job's process is stopped."""
 FINISH_SECONDS: Final = 120.0
@@ -221,6 +222,8 @@ def _keep_user_frames(trace: tracebacks.TracebackException) -> None:
 
 def how_ended(code: int, kills: MemoryKills | None = None, usage: Usage | None = None) -> str:
     """Describe an unexpected process exit, given its exit code (negative for a signal) and last `usage`."""
+    if code >= _WINDOWS_ERRORS:
+        return f"crashed with the status 0x{code:X}"
     if code >= 0:
         return f"exited with code {code}"
     try:

@@ -78,6 +78,8 @@ class Watch:
         is_from_worker : callable
             Returns whether the signal that is being handled is the worker's request to stop the job.
         """
+        if sys.platform == "win32":  # where no other process can send the signal
+            return
         self.handler = signal.getsignal(signal.SIGTERM)
         self._is_draining = is_draining
         self._is_from_worker = is_from_worker

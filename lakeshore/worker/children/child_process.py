@@ -5,9 +5,7 @@ from __future__ import annotations
 import codecs
 import contextlib
 import os
-import select
 import signal
-import struct
 import subprocess
 import sys
 import time
@@ -18,13 +16,9 @@ from typing import Any, Final
 from lakeshore.base.locks import Lock
 from lakeshore.metrics.memory import MemoryKills
 from lakeshore.planes.contract import Claimed
-from lakeshore.worker.children import pipe
+from lakeshore.worker.children import pipe, polling
 from lakeshore.worker.children.spawned import Spawned
 from lakeshore.worker.outcome import CannotRun, how_ended
-
-if sys.platform != "win32":
-    import fcntl
-    import termios
 
 START_WAIT: Final = 60.0
 CLOSE_WAIT: Final = 10.0
@@ -41,13 +35,6 @@ _SMALL_READ: Final = 4096
 _BURST_READS: Final = 100
 _GATHER_WAIT: Final = 2
 """Milliseconds for which a stream's text may pile up, after `_BURST_READS` small reads of it in a row."""
-_INT: Final = struct.Struct("i")
-
-
-def _n_unread(descriptor: int) -> int:
-    """Return the number of bytes in a pipe."""
-    (n,) = _INT.unpack(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(_INT.size)))
-    return int(n)
 
 
 class ChildProcess:
@@ -63,6 +50,8 @@ class ChildProcess:
         Whether it may run any more code, which it may not after its GPU has failed or its job was abandoned.
     ends_for_stop : bool
         Whether it must end because a job was stopped, which is no reason to end the programs of other jobs.
+    has_succeeded : bool
+        Whether its latest job has succeeded.
     hash_seed : str
         The PYTHONHASHSEED with which it was started.
     """
@@ -73,9 +62,9 @@ class ChildProcess:
         self.n_jobs = 0
         self.is_usable = True
         self.ends_for_stop = False
+        self.has_succeeded = False
         self.hash_seed = spawned.hash_seed
         self.stacks = spawned.stacks
-        self._line = self._socket.fileno()
         self._inbox = pipe.Inbox(self._socket)
         self._messages: list[list[Any]] = []
         self._ahead: deque[tuple[str, int, int]] = deque()  # id, fence and number
@@ -88,14 +77,14 @@ class ChildProcess:
         self._decoders = {
             name: codecs.getincrementaldecoder("utf-8")("backslashreplace") for name in ("stdout", "stderr")
         }
-        self._line_poll, self._poll = select.poll(), select.poll()
-        self._line_poll.register(self._line, select.POLLIN)
-        self._poll.register(self._line, select.POLLIN)
+        self._line_poll, self._poll = polling.poll(), polling.poll()
+        self._line_poll.register(self._socket, polling.POLLIN)
+        self._poll.register(self._socket, polling.POLLIN)
         for name in ("stdout", "stderr"):
             descriptor = getattr(self._process, name).fileno()
-            os.set_blocking(descriptor, False)
+            polling.unblock(descriptor)
             self._outputs[descriptor] = name
-            self._poll.register(descriptor, select.POLLIN)
+            self._poll.register(descriptor, polling.POLLIN)
         self._setup: tuple[Any, ...] | None = setup
 
     def send(self, *message: Any) -> None:
@@ -184,7 +173,7 @@ class ChildProcess:
             reading = bool(self._line_poll.poll(_AHEAD_WAIT))
         else:
             for descriptor, _ in self._poll.poll(1000):
-                if descriptor == self._line:
+                if descriptor not in self._outputs:
                     reading = True
                 else:
                     self._read_gathering(descriptor, printed)
@@ -222,13 +211,13 @@ class ChildProcess:
         if self._n_small_reads > _BURST_READS:
             self._poll.modify(descriptor, 0)
             self._poll.poll(_GATHER_WAIT)  # the other stream or a message ends the wait, to keep the order
-            self._poll.modify(descriptor, select.POLLIN)
+            self._poll.modify(descriptor, polling.POLLIN)
             self._read(descriptor, printed, _READ)
 
     def _read(self, descriptor: int, printed: Callable[[str, str], None], limit: int) -> int:
         name = self._outputs[descriptor]
         try:
-            data = os.read(descriptor, limit)
+            data = polling.read(descriptor, limit)
         except BlockingIOError:
             return 0
         if not data:
@@ -256,7 +245,7 @@ class ChildProcess:
     def _read_all(self, printed: Callable[[str, str], None]) -> None:
         """Read only what is already in the pipes, because a background process may print forever."""
         for descriptor in tuple(self._outputs):
-            waiting = _n_unread(descriptor)
+            waiting = polling.n_unread(descriptor)
             while waiting > 0 and (read := self._read(descriptor, printed, min(waiting, _READ))):
                 waiting -= read
 
@@ -310,7 +299,7 @@ class ChildProcess:
         """Whether the child has begun the current job, and cannot have gone on to another one."""
         with self._lock:
             grants = self._spawned.grants
-            return bool(grants) and not self._ahead and not _n_unread(grants[0])
+            return bool(grants) and not self._ahead and not polling.n_unread(grants[0])
 
     def interrupt(self) -> None:
         """Send SIGINT, which also ends a system call, and reaches a handler of the function."""
@@ -341,7 +330,7 @@ class ChildProcess:
         if not self.n_jobs or not self.is_usable:
             self.kill()
         self.close()
-        if not self.ends_for_stop:
+        if not self.ends_for_stop and sys.platform != "win32":
             with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a zombie
                 os.killpg(self.pid, signal.SIGHUP)
 
@@ -355,5 +344,7 @@ class ChildProcess:
             self.discard_output()  # a full pipe would block an exit handler
             if time.monotonic() > until:
                 self.kill()
+        if sys.platform == "win32":
+            self._process.keeps_programs = self.has_succeeded
         self._spawned.close()
         return self._process.returncode

@@ -145,6 +145,7 @@ class Conversation:
         child = self._child
         lost: ClaimLost | None = None
         outcome: Outcome | None = None
+        child.has_succeeded = False
         while outcome is None:
             messages = child.listen(self._print)
             if messages is None:
@@ -170,6 +171,7 @@ class Conversation:
                 self._cancel.stop("lost")
         if lost is not None:
             raise lost
+        child.has_succeeded = isinstance(outcome, Done)
         return outcome
 
     def holdings(self) -> Holdings | None:

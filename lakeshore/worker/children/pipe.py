@@ -29,6 +29,8 @@ _HEAD: Final = struct.Struct(">Q")
 _READ: Final = 1024 * 1024
 _CHUNK: Final = 256 * 1024
 """The most that one read takes. A larger message gets a buffer of its own."""
+_DONT_WAIT: Final[int] = getattr(socket, "MSG_DONTWAIT", 0)
+"""Windows needs no such flag, because the socket of a child that has exited is always shut down."""
 _PLAIN: Final = frozenset((str, bytes, int, type(None)))
 """Types that msgpack represents exactly, so that a message of only these can skip `wire.pack`'s checks."""
 
@@ -94,7 +96,7 @@ class Inbox:
     def receive_rest(self) -> None:
         """Read the remaining data without blocking, after the other process has exited."""
         with contextlib.suppress(OSError):  # no more data
-            while self._read(socket.MSG_DONTWAIT):
+            while self._read(_DONT_WAIT):
                 pass
 
     def _read(self, flags: int) -> bool:

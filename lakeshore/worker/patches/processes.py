@@ -14,6 +14,8 @@ from lakeshore.worker.sigterm_effects import watch
 
 def patch(patches: Patches) -> None:
     """Patch the standard library. `patches` must not be the set that has the patches of `gpus`."""
+    if not hasattr(os, "fork"):
+        return
     patches.add(lambda: os, "waitpid", around(_waitpid, "os"))
     patches.add(lambda: os, "system", around(_system, "os"), on_top=True)
     patches.add(lambda: os, "kill", around(_kill, "os"))

@@ -144,6 +144,8 @@ def export_marks() -> None:
     The environment refers to the buffer itself (putenv(3)), whereas `os.putenv` would leak a copy per job.
     """
     global _exports_marks
+    if sys.platform == "win32":  # see `lakeshore.worker.children.windows`
+        return
     _exports_marks = True
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(_exported))  # C code may read it after Python has finished
     ctypes.CDLL(None).putenv(_exported)

@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, Protocol
 
 from lakeshore.base.locks import Lock
 from lakeshore.metrics.stacks import Condition, Place, Section
+from lakeshore.worker.children import polling
 
 _PIPE_BYTES: Final = 65536
 _PATIENCE: Final = 2
@@ -87,7 +88,7 @@ class StackPipes:
         self._lock = Lock()  # a closed descriptor's number may be reused at once
         self._is_closed = False
         for descriptor in (self._questions, self._answers, answers):
-            os.set_blocking(descriptor, False)
+            polling.unblock(descriptor)
 
     def send(self) -> None:
         """Send a question."""
@@ -99,7 +100,7 @@ class StackPipes:
         """Return what the child has written."""
         with self._lock, contextlib.suppress(OSError):
             if not self._is_closed:
-                return os.read(self._answers, _PIPE_BYTES)
+                return polling.read(self._answers, _PIPE_BYTES)
         return b""
 
     def close_theirs(self) -> None:
@@ -223,7 +224,8 @@ def answer_on(questions: int, answers: int) -> None:
         faulthandler.register(signal.SIGURG, answers, all_threads=True)
 
     def write(sections: list[Section]) -> None:
-        may_signal = signal.getsignal(signal.SIGURG) == signal.SIG_DFL  # the job may have its own handler
+        # The job may have its own handler.
+        may_signal = sys.platform == "linux" and signal.getsignal(signal.SIGURG) == signal.SIG_DFL
         answer = [main, threading.get_native_id() if may_signal else 0, sections]
         with contextlib.suppress(BlockingIOError):
             os.write(answers, f"\n{json.dumps(answer)}\n".encode())
