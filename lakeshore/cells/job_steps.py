@@ -129,8 +129,7 @@ def _free_deleted(like: Table, report: bytes) -> None:
         with kept.modules.between_jobs(), job_shell().fresh_names(), without_collections():
             kept.follow(remaining, like)
         gc.collect()
-        for library in gpu_use.GPU_LIBRARIES.active():
-            library.free_cache()
+        gpu_use.free_caches()
 
 
 def _result(shell: JobShell, variables: str) -> Any:

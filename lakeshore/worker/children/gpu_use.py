@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
@@ -54,6 +55,13 @@ def failure() -> str | None:
             if error is not None:
                 return f"the GPU has failed ({first_line(error, 200)})"
     return None
+
+
+def free_caches() -> None:
+    """Give the memory of deleted objects back to the driver, so that other processes can use it."""
+    for library in GPU_LIBRARIES.active():
+        with contextlib.suppress(RuntimeError):  # the GPU has failed, which `failure` reports
+            library.free_cache()
 
 
 def is_used_here() -> bool:

@@ -40,6 +40,15 @@ _PLANE_SECONDS: Final = 3.0
 _log = logging.getLogger("lakeshore.worker")
 
 
+def hold_seconds() -> float:
+    """Return how long a worker keeps objects that no job uses."""
+    try:
+        hold = settings.read().hold
+    except ValueError:  # a job has left an invalid setting in this process
+        hold = None
+    return HOLD_SECONDS if hold is None else hold
+
+
 def deletions_topic(job: str) -> str:
     """Return the topic on which a kernel reports what it has deleted since the job of its last cell."""
     return f"lakeshore.deletions.{job}"
@@ -104,10 +113,9 @@ class Keeper:
         self._plane = own if own.remote is None else capabilities(own.remote.with_timeout(_PLANE_SECONDS))
         self._queue = queue
         self.worker_id = worker_id
-        hold = settings.read().hold
-        self._hold = HOLD_SECONDS if hold is None else hold
+        self._hold = hold_seconds()
         # The automatic worker of a local file is the user's own, like the kernel itself.
-        self._lasts_with_kernel = hold is None and is_automatic and own.path is not None
+        self._lasts_with_kernel = settings.read().hold is None and is_automatic and own.path is not None
         self._lock = Lock()  # also held while a process ends, so that the next job finds its memory free
         self._kept: _Kept | None = None
 

@@ -26,7 +26,7 @@ from lakeshore.functions.project.fingerprints import Fingerprint
 from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.planes.place import working_folder
 from lakeshore.worker import os_process
-from lakeshore.worker.children import gpu_use, process
+from lakeshore.worker.children import gpu_use, keeper
 from lakeshore.worker.once import checksums, classes
 from lakeshore.worker.once.classes import Tie
 
@@ -62,6 +62,8 @@ class _Kept:
         The version of each file that an argument names.
     opaque : object
         The arguments, if their checksum contains addresses, which no other object must get.
+    loaded_by : Borrower or None
+        The job that has loaded it.
     borrowers : list of Borrower
         The latest job that has used it, and any others that were still running then.
     """
@@ -72,6 +74,7 @@ class _Kept:
     ties: list[Tie]
     files: dict[str, FileVersion | None]
     opaque: object
+    loaded_by: Borrower | None
     borrowers: list[Borrower] = field(default_factory=list)
 
     @property
@@ -164,12 +167,14 @@ def _kept_for(call: _Call, loader: _Loader, job: Borrower | None) -> _Kept:
     arguments = working_folder(), tuple(sorted(call.kwargs)), *(each.number for each in given)
     kept = _find(call, version, arguments, job)
     if kept is None:
+        if job is not None:
+            _free_outdated(version, _files_named(call))
         value = _load(call)
         version.checksums.add(_checksum(call, call.loader).number)
         contents = classes.contents_of(value)
         own_classes = set(map(type, contents.instances))
         opaque = None if all(each.is_complete for each in given) else call
-        kept = _Kept(arguments, value, own_classes, contents.ties, _files_named(call), opaque)
+        kept = _Kept(arguments, value, own_classes, contents.ties, _files_named(call), opaque, job)
         version.values.append(kept)
     if job is not None and job not in kept.borrowers:
         kept.borrowers = [job, *(each for each in kept.borrowers if each.ended_at == math.inf)]
@@ -248,6 +253,19 @@ def _suits(kept: _Kept, call: _Call, version: _Version, arguments: Hashable, job
     return True
 
 
+def _free_outdated(version: _Version, files: Mapping[str, FileVersion | None]) -> None:
+    """Free the values of earlier versions of these files, so that a load needs no room for both."""
+    n_values = len(version.values)
+    version.values = [
+        kept
+        for kept in version.values
+        if kept.returned_at == math.inf
+        or all(files.get(path, then) == then for path, then in kept.files.items())
+    ]
+    if len(version.values) < n_values:
+        _give_memory_back()
+
+
 def _load(call: _Call) -> object:
     value = call.loader(*call.args, **call.kwargs)
     if inspect.iscoroutine(value) or inspect.isgenerator(value) or inspect.isasyncgen(value):
@@ -275,9 +293,10 @@ def _warn_of_changed_files(call: _Call, kept: _Kept) -> None:
             )
 
 
-def free_idle() -> None:
-    """Free the values of jobs on threads after the time for which an idle child keeps its own."""
-    _free_unused(process.IDLE_SECONDS)
+def free_after_job() -> bool:
+    """Free the values that jobs no longer use, and return whether any values of jobs remain."""
+    _free_unused(keeper.hold_seconds())
+    return any(holder.is_job and _count(loader) for (holder, _), loader in _loaders.copy().items())
 
 
 def free_after_worker(*, may_return: bool) -> None:
@@ -288,14 +307,14 @@ def free_after_worker(*, may_return: bool) -> None:
         return
     if _timer is not None:
         _timer.cancel()
-    _timer = threading.Timer(process.IDLE_SECONDS, free_idle)
+    _timer = threading.Timer(keeper.hold_seconds(), free_after_job)
     _timer.name = "lakeshore-once"
     _timer.daemon = True
     _timer.start()
 
 
 def _free_unused(seconds: float) -> None:
-    """Free the values of jobs that no job has used for this long."""
+    """Free the values of jobs that no job has used for this long, and those that have been replaced."""
     before = time.monotonic() - seconds
     has_freed = False
     for (holder, _), loader in _loaders.copy().items():
@@ -309,18 +328,24 @@ def _free_unused(seconds: float) -> None:
 
 
 def _keep_later(loader: _Loader, before: float) -> bool:
-    """Drop the values that were returned before a time, and return whether there were any."""
-    n_values = sum(len(version.values) for version in loader.versions)
+    """Drop the values that were returned before a time or replaced, and return whether there were any."""
+    n_values = _count(loader)
     for version in loader.versions:
-        version.values = [kept for kept in version.values if kept.returned_at > before]
+        # Only the end of a job that has loaded a value shows which of the earlier ones it needs too.
+        ends = [kept.loaded_by.ended_at for kept in version.values if kept.loaded_by is not None]
+        last = max(filter(math.isfinite, ends), default=-math.inf)
+        version.values = [kept for kept in version.values if before < kept.returned_at >= last]
     loader.versions = [version for version in loader.versions if version.values]
-    return n_values > sum(len(version.values) for version in loader.versions)
+    return n_values > _count(loader)
+
+
+def _count(loader: _Loader) -> int:
+    return sum(len(version.values) for version in loader.versions)
 
 
 def _give_memory_back() -> None:
     gc.collect()  # models have reference cycles
-    for library in gpu_use.GPU_LIBRARIES.active():
-        library.free_cache()
+    gpu_use.free_caches()
 
 
 def _renew_locks() -> None:

@@ -203,6 +203,7 @@ def test_an_idle_worker_frees_the_value(q, isolation, monkeypatch):
         first, second = [q.result(q.submit(thunk(job_with_token))) for _ in range(2)]
         assert first == second != outside
         monkeypatch.setattr(process, "IDLE_SECONDS", 0.1)
+        monkeypatch.setenv("LAKESHORE_HOLD", "0.1")
         wait_until(lambda: time.sleep(0.7) or q.result(q.submit(thunk(job_with_token))) != first)
     assert job_with_token() == outside
 
@@ -216,3 +217,102 @@ def test_a_stopped_worker_frees_the_value_unless_it_was_for_one_job(q):
         assert len({q.result(job) for job in jobs}) == 1
     with q.worker():
         assert q.result(q.submit(thunk(job_with_token))) != q.result(jobs[0])
+
+
+class Loads:
+    """A loader that notes its calls, and which of its earlier values exist during each."""
+
+    def __init__(self):
+        self.calls, self.alive, self.beside = [], weakref.WeakValueDictionary(), []
+
+    def __reduce__(self):  # its records are no part of its checksum
+        return Loads, ()
+
+    def __call__(self, name, *rest):
+        self.calls.append(name)
+        self.beside.append(list(self.alive))
+        model = self.alive[(name, *rest) if rest else name] = Model()
+        model.cycle = model
+        return model
+
+
+@contextlib.contextmanager
+def as_job():
+    job = once_hooks.Borrower(None)
+    with Assigned(once_hooks.borrower, job):
+        yield
+    job.ended_at = time.monotonic()
+    values.free_after_job()
+
+
+@pytest.mark.parametrize(
+    ("jobs", "loaded", "left"),
+    [
+        ("a a b b c", "abc", "c"),
+        ("ab ab ba a b", "ab", "ab"),
+        ("a ba ca da", "abcd", "ad"),
+        ("ab c", "abc", "c"),
+    ],
+)
+def test_a_job_that_loads_a_value_frees_those_that_it_has_not_used(jobs, loaded, left):
+    load = Loads()
+    for names in jobs.split():
+        with as_job():
+            for name in names:
+                run.once(load, name)
+    assert ("".join(load.calls), "".join(load.alive)) == (loaded, left)
+
+
+def test_other_loaders_and_running_jobs_keep_their_values():
+    load = Loads()
+    with as_job():
+        token = job_with_token()
+    with as_job():
+        run.once(load, "a")
+        for name in "bc":
+            with as_job():
+                run.once(load, name)
+        assert list(load.alive) == ["a", "c"]
+        assert job_with_token() == token
+
+
+def test_the_value_of_a_changed_file_is_freed_before_the_next_load(tmp_path):
+    load, path, other = Loads(), tmp_path / "weights", tmp_path / "vocabulary"
+    other.touch()
+    for size in range(3):
+        path.write_text("x" * size)
+        with as_job():
+            run.once(load, path, size)
+            run.once(load, other)
+    assert load.calls == [path, other, path, path]
+    assert load.beside[2:] == [[other], [other]]
+
+
+def test_the_hold_time_frees_a_value_between_jobs(monkeypatch):
+    load = Loads()
+    with as_job():
+        run.once(load, "a")
+    assert values.free_after_job()
+    monkeypatch.setenv("LAKESHORE_HOLD", "0.001")
+    job_with_token()  # outside of jobs
+    wait_until(lambda: not values.free_after_job())
+    assert not load.alive
+
+
+_alive = weakref.WeakSet()
+
+
+def load_counted(number):
+    return Model()
+
+
+def job_with_model(number):
+    _alive.add(run.once(load_counted, number))
+    return len(_alive)
+
+
+@pytest.mark.slow
+def test_a_busy_worker_does_not_accumulate_values(q, isolation):
+    jobs = [q.submit(thunk(job_with_model, number)) for number in range(6)]
+    with q.worker(isolation=isolation):
+        assert max(q.result(job) for job in jobs) == 2
