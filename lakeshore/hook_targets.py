@@ -27,7 +27,12 @@ if TYPE_CHECKING:
     from lakeshore.cells.load import variables
     from lakeshore.cells.resume.calls.running import ResumingCall
     from lakeshore.functions.pickler import loads
-    from lakeshore.integrations.preloadable import comes_first, draws_numbers, libraries
+    from lakeshore.integrations.preloadable import (
+        draws_numbers,
+        large_libraries,
+        late_modules,
+        seeders_of_imports,
+    )
     from lakeshore.joblib import Backend
     from lakeshore.kernel.client.magic import run_in_shell
     from lakeshore.notebook.kernel_workers import ensure_thread, show_worker
@@ -75,7 +80,8 @@ if TYPE_CHECKING:
     hooks.start_worker = start_worker
     hooks.submit_ipython_cell = submit_cell
     once_hooks.value_of = value_of
-    hooks.comes_first = comes_first
     hooks.draws_numbers = draws_numbers
-    hooks.preloadable_libraries = libraries
+    hooks.large_libraries = large_libraries
+    hooks.late_modules = late_modules
+    hooks.seeders_of_imports = seeders_of_imports
     hooks.variables_for = changes_for

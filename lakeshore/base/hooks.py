@@ -95,9 +95,10 @@ without_keys: Callable[[Any], Any] = _lazy("cells.clients.of_calls.sending", "wi
 packed_frames: Callable[[BaseException], bytes | None] = _lazy("cells.frames", "packed_frames")
 
 # Preloading libraries.
-comes_first: Callable[[str], bool] = _lazy("integrations.preloadable", "comes_first")
 draws_numbers: Callable[[str], bool] = _lazy("integrations.preloadable", "draws_numbers")
-preloadable_libraries: Callable[[], Mapping[str, Collection[str]]]
-preloadable_libraries = _lazy("integrations.preloadable", "libraries")
+large_libraries: Callable[[], Collection[str]] = _lazy("integrations.preloadable", "large_libraries")
+late_modules: Callable[[], Collection[str]] = _lazy("integrations.preloadable", "late_modules")
+seeders_of_imports: Callable[[], list[Callable[[], object]]]
+seeders_of_imports = _lazy("integrations.preloadable", "seeders_of_imports")
 variables_for: Callable[[bytes, str | None, bool], Mapping[str, str | None]]
 variables_for = _lazy("cells.call_settings.variables", "changes_for")

@@ -1,36 +1,24 @@
-"""Which libraries an idle worker may import before it has a job. See `lakeshore.worker.preloading`."""
+"""What a spare must know about the imports of particular libraries. See `lakeshore.worker.spares`."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import gc
+import sys
+from collections.abc import Callable, Collection
 from typing import Final
 
-_WITHOUT_GPUS: Final = (
-    "accelerate", "datasets", "lightning", "matplotlib", "networkx", "numpy", "pandas", "polars", "pyarrow",
-    "pytorch_lightning", "scipy", "seaborn", "sklearn", "sympy", "torchvision", "transformers", "xarray",
-)  # fmt: skip
-"""These reach a GPU only through another library."""
-_GPU_ENTRIES: Final = {
-    # See `is_available`, `device_count` and `_lazy_init` in ``torch/cuda/__init__.py`` and ``torch/xpu/``.
-    "torch": (
-        "torch._C:_cuda_getDeviceCount",
-        "torch._C:_cuda_init",
-        "torch.cuda:_raw_device_count_nvml",
-        "torch._C:_xpu_getDeviceCount",
-        "torch._C:_xpu_init",
-    ),
-    "jax": ("jax._src.xla_bridge:_init_backend",),
-}
-_LIBRARIES: Final = dict.fromkeys(_WITHOUT_GPUS, ()) | _GPU_ENTRIES
+_LEAST_ENTROPY: Final = 2**96
+"""NumPy takes 128 bits from the system if it gets no seed. Nobody chooses a seed as large as this."""
 
 
-def libraries() -> Mapping[str, Collection[str]]:
-    """Return the libraries whose import has no effect outside the process.
+def large_libraries() -> Collection[str]:
+    """Return the libraries to import ahead even if a notebook has them only through another."""
+    return ("jax", "matplotlib", "numpy", "pandas", "scipy", "sklearn", "torch", "transformers")
 
-    Each has the functions through which it first reaches a GPU, as ``"module:function"``. Its own import
-    calls none of them, but that of another library may.
-    """
-    return _LIBRARIES
+
+def late_modules() -> Collection[str]:
+    """Return the slow modules that a library imports in most jobs: PyTorch does for its first optimizer."""
+    return ("torch._dynamo",)
 
 
 def draws_numbers(package: str) -> bool:
@@ -38,6 +26,16 @@ def draws_numbers(package: str) -> bool:
     return package in ("jax", "lightning", "pytorch_lightning")
 
 
-def comes_first(package: str) -> bool:
-    """Return whether a library only notices those that are imported after it, through an import hook."""
-    return package == "comet_ml"
+def seeders_of_imports() -> list[Callable[[], object]]:
+    """Return what gives a new seed to each generator that the system has seeded since `gc.freeze`."""
+    objects = gc.get_objects()
+    seeders: list[Callable[[], object]] = []
+    if (numpy := sys.modules.get("numpy.random")) is not None:
+        for each in objects:
+            if issubclass(type(each), numpy.BitGenerator):
+                entropy = getattr(each._seed_seq, "entropy", None)
+                if type(entropy) is int and entropy >= _LEAST_ENTROPY:
+                    seeders.append(each.__init__)
+    if (torch := sys.modules.get("torch")) is not None and any(each is torch for each in objects):
+        seeders.append(torch.default_generator.seed)
+    return seeders

@@ -84,7 +84,7 @@ def ensure_for_submit(plane: Plane, queue: str) -> None:
 
 def send_libraries(plane: Plane, queue: str) -> None:
     """Let the processes of a queue's workers on this machine import the notebook's libraries ahead."""
-    from lakeshore.notebook import preload_plans  # a worker on a thread does not need it
+    from lakeshore.notebook import preload_plans  # a notebook without workers does not need it
 
     preload_plans.send_to(plane, queue)
 

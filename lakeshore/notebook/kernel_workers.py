@@ -334,8 +334,7 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
         if existing is not None:
             _stopping.append(existing)
         _workers[id(plane), queue] = worker
-    if worker.n_processes:
-        detached_workers.send_libraries(plane, queue)
+    detached_workers.send_libraries(plane, queue)
     deadline = time.monotonic() + (_AWAITED_SECONDS if worker.is_supervisor or is_personal else START_SECONDS)
     poll_until(lambda: not worker.starting, deadline, _LOOK_SECONDS)
     if is_personal:  # until the plane knows the worker, shared workers would take the member's next job
@@ -353,6 +352,7 @@ def ensure_thread(plane: Plane, queue: str) -> None:
             return
         runner = _AutomaticThread(SyncQueue(queue, dispatch=plane)).start()
         _workers[id(plane), queue, "automatic"] = KernelWorker(plane, queue, runner, "thread", None, False)
+    detached_workers.send_libraries(plane, queue)
     say(["started a worker in a thread. On Windows, jobs run only while this kernel does"])
 
 

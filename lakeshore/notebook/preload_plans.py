@@ -1,6 +1,6 @@
 """Tell the workers on this machine which libraries the notebook has, before they get its first job.
 
-See `lakeshore.worker.preloading`.
+See `lakeshore.worker.spares`.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ from IPython.core.getipython import get_ipython
 
 from lakeshore.base import posix
 from lakeshore.base.patching import tolerating
+from lakeshore.base.processes.identity import this_process
 from lakeshore.errors import LakeshoreError
 from lakeshore.functions.project import preloads
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.store_names import store_of
-from lakeshore.worker.preloading import plan as plans
+from lakeshore.worker.spares import plan as plans
 
 _OF_EVERY_CALL: Final = (
     "lakeshore.cells.call_settings.job",
@@ -67,12 +68,13 @@ def _after_cell(result: object) -> None:
 
 def _write(path: Path, plane: Plane, folder: str) -> None:
     libraries = list(preloads.of_notebook())
-    if not libraries and path not in _written:
-        return
-    from lakeshore.cells.call_settings.sender import file_of_variables  # few notebooks get here
+    file = None
+    if libraries:
+        from lakeshore.cells.call_settings.sender import file_of_variables  # it would delay a worker's start
 
-    conditions = plans.Conditions("", file_of_variables(get_ipython(), plane), folder)
-    modules = [*plans.loaded_modules(libraries), *_OF_EVERY_CALL]
+        file = file_of_variables(get_ipython(), plane)
+    conditions = plans.Conditions("", file, folder, this_process())
+    modules = [*plans.loaded_modules(list(sys.modules), libraries), *_OF_EVERY_CALL]
     packed = plans.Plan(conditions, libraries, modules).packed()
     if packed != _written.get(path):
         posix.write_atomically(path, packed, suffix=f".{os.getpid()}")

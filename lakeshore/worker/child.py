@@ -1,7 +1,7 @@
 """The child process that runs job functions with ``isolation="process"``.
 
 The child has no plane and holds no claim. It runs one function at a time and reports to its worker over a
-socket. It is reused for later jobs, and exits with its worker. See `lakeshore.worker.children.process` for a
+socket. It exits with its worker, or after a submitted call. See `lakeshore.worker.children.process` for a
 diagram.
 """
 
@@ -35,6 +35,7 @@ from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.notice import KIND as NOTICE
+from lakeshore.wire.origin import is_submitted_call
 from lakeshore.worker import job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children import gpu_use, pipe, polling
@@ -46,10 +47,12 @@ from lakeshore.worker.job_project import has_copies, kernel_of
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState
 from lakeshore.worker.outcome import Done, Failed, Outcome
-from lakeshore.worker.preloading import in_child, plan
 from lakeshore.worker.programs.attempt import export_marks
 from lakeshore.worker.reporting import stack_probes
+from lakeshore.worker.running.script import Script, has_kept_values
 from lakeshore.worker.sigterm_effects import watch
+from lakeshore.worker.spares import imports
+from lakeshore.worker.spares.spare import Spare
 
 if TYPE_CHECKING:
     from lakeshore.worker.content import ChildContent
@@ -443,8 +446,6 @@ class ChildMain:
 
     def __init__(self, sock: socket.socket, grants: int, life: int) -> None:
         self._inbox = pipe.Inbox(sock, views=True)
-        self._arrivals = polling.poll()
-        self._arrivals.register(sock, polling.POLLIN)
         self._messages: deque[list[Any]] = deque()
         self._replies: deque[Any] = deque()
         self._grants, self._granted = grants, polling.poll()
@@ -468,11 +469,13 @@ class ChildMain:
         self._rules = Rules(root=self._directory)
         self._streams = (_Stream(1, "stdout"), _Stream(2, "stderr"))
 
-    def serve(self) -> None:
-        """Run jobs until the parent closes the socket."""
+    def serve(self, messages: Iterable[list[Any]]) -> None:
+        """Handle the messages that were read earlier, and run jobs until the parent closes the socket."""
         signal.signal(signal.SIGTERM, self._on_term)
         posix.after_fork(self._restore_interrupts)
         watch.start(self._is_draining, self._read_life)
+        for message in messages:
+            self._handle(*message)
         while self._inbox.receive():
             self._messages.extend(self._inbox.take())
             # Jobs that were sent ahead share one installation of the patches for threads.
@@ -483,10 +486,6 @@ class ChildMain:
     def _handle(self, kind: str, *fields: Any) -> None:
         if kind == "rules":
             self._take_rules(*fields)
-        elif kind == "preload":
-            self._preload(bytes(fields[0]))
-        elif kind == "stop preloading":
-            pass  # its arrival has done that
         elif kind == "drop":
             self._drop_objects()
         elif kind == "deleted":
@@ -504,17 +503,6 @@ class ChildMain:
         left = [each for each in threading.enumerate() if not each.daemon]
         left.remove(threading.main_thread())
         threading.Thread(target=_exit_despite, args=[left], name="lakeshore-exit").start()
-
-    def _preload(self, packed: bytes) -> None:
-        """Import a plan's modules, until the next message arrives."""
-        in_child.preload(
-            plan.unpacked(packed),
-            is_automatic=self._rules.is_automatic,
-            announce=lambda name: self._line.send("importing", "", 0, name),
-            is_wanted=lambda: not self._messages and not self._arrivals.poll(0),
-        )
-        _flush_streams()
-        self._line.send("preloaded", "", 0)
 
     def _drop_objects(self) -> None:
         """Drop the notebook's objects. An exception ends the process, which drops them too."""
@@ -616,10 +604,15 @@ class ChildMain:
                     self._last_directory = folder
             self._collector.before_job()
             began = time.process_time()
-            outcome = self._perform(job, claimed, reports, cancel)
+            n_modules = len(sys.modules)
+            script = Script() if is_submitted_call(job.cfg) or "own_folder" in job.cfg else None
+            outcome = self._perform(job, claimed, reports, cancel, script)
         finally:
             cancel.close()
             self._cancel = None
+        gpu_failure = gpu_use.failure()
+        if script is not None and script.has_ended:
+            script.free_objects()
         _flush_streams()
         with contextlib.suppress(OSError):  # the job may have removed it
             os.chdir(self._directory)
@@ -627,23 +620,23 @@ class ChildMain:
         self._wait_for_reader(reports)
         if asks_for_process(outcome) and "process" not in job.cfg:
             self._is_unusable = True  # the parent takes back the jobs that it has sent ahead
-        elif gpu_use.failure() is not None:
+        elif gpu_failure is not None:
             self._is_unusable = True
             reports.end("unusable")
         elif "process" in job.cfg:
             self._end_cell(reports)
-        if (
-            job.fn.get("kind") != NOTICE
-            and self._rules.rank is None
-            and (wanted := in_child.take_plan()) is not None
-        ):
-            reports.end("plan", wanted)
+        elif has_kept_values():
+            reports.end("keeps")
+        if is_submitted_call(job.cfg) and self._rules.rank is None and not asks_for_process(outcome):
+            reports.end("plan", imports.plan_after_job(n_modules))
         if isinstance(outcome, Done):
             reports.end("done", outcome.result, outcome.frames)
         elif isinstance(outcome, Failed):
             reports.end("failed", *astuple(outcome))
         else:
             reports.end("stopped", *astuple(outcome))
+        if script is not None and script.has_ended:
+            os._exit(0)
         self._state.put_back()
         if "process" not in job.cfg:  # the objects of a cell are kept for the next
             self._collector.after_job(time.process_time() - began, has_copies=has_copies(job))
@@ -657,7 +650,12 @@ class ChildMain:
         return job_folder.folder_to_enter(job.cfg, owner)
 
     def _perform(
-        self, job: wire.Envelope, claimed: Claimed, reports: Reports, cancel: CancelScope
+        self,
+        job: wire.Envelope,
+        claimed: Claimed,
+        reports: Reports,
+        cancel: CancelScope,
+        script: Script | None,
     ) -> Outcome:
         """Run a job, unless this process has the settings and the random state of another submitter."""
         may_move = self._kernel is not None
@@ -669,7 +667,7 @@ class ChildMain:
             self._owner = claimed.owner
             if claimed.owner is not None:
                 self._default_to_server(claimed.owner)
-        return perform(job, claimed, self._rules, reports, cancel, may_move=may_move)
+        return perform(job, claimed, self._rules, reports, cancel, may_move=may_move, script=script)
 
     def _default_to_server(self, owner: str) -> None:
         """Keep the children of an owner's job out of the local store of the worker's account."""
@@ -740,18 +738,12 @@ def _flush_streams() -> None:
             continue
 
 
-def _die_with_parent(parent: int, hang_up: int) -> None:
-    """Make this process exit when the parent dies, which closes the pipe `hang_up`.
-
-    On Linux the kernel also enforces this, even if a job holds the GIL.
-    """
+def _die_with_parent(parent: int) -> None:
+    """On Linux, have the kernel kill this process when its parent dies, even if a job holds the GIL."""
     if sys.platform == "linux":
-        import ctypes
-
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        os_process.c_library().prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if sys.platform != "win32" and os.getppid() != parent:
         os._exit(1)
-    os_process.kill_on_hang_up(hang_up, os.getpid())
 
 
 def _take_stdin() -> int:
@@ -763,21 +755,28 @@ def _take_stdin() -> int:
     return life
 
 
-def main(descriptor: int, grants: int, parent: int, hang_up: int, *stack_pipes: int) -> None:
-    """Run jobs from the socket `descriptor` until the parent closes it."""
-    os.set_inheritable(descriptor, False)
-    os.set_inheritable(grants, False)
-    _die_with_parent(parent, hang_up)
-    life = _take_stdin()
+def main(parent: int, *descriptors: int) -> None:
+    """Serve as a spare, and then run jobs until the worker closes the socket. See `Spawned` for the rest."""
+    _die_with_parent(parent)
+    for descriptor in descriptors:
+        os.set_inheritable(descriptor, False)
     export_marks()
     os_process.end_by_default()
     os_process.reuse_memory()
     os_process.print_stack_on_crash()
-    stack_probes.answer_on(*stack_pipes)
     patches.install_permanently()
     gc.freeze()  # everything loaded so far is permanent, so collections can skip it, even at exit
-    sock = socket.socket(fileno=descriptor)
+    spare, sock = os.getpid(), socket.socket(fileno=descriptors[0])
+    messages, of_fork = Spare(sock).serve()
+    if of_fork:
+        _die_with_parent(spare)
+        for descriptor in descriptors[1:]:
+            os.close(descriptor)
+        sock = socket.socket(fileno=of_fork[0])
+    _, grants, hang_up, *stack_pipes = of_fork or descriptors
+    os_process.kill_on_hang_up(hang_up, os.getpid())
+    stack_probes.answer_on(*stack_pipes)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BYTES)
-    child = ChildMain(sock, grants, life)
-    child.serve()
+    child = ChildMain(sock, grants, _take_stdin())
+    child.serve(messages)
     child.prepare_exit()

@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from lakeshore.metrics.logged import Logger
     from lakeshore.shipping.git_trees.mount import Mount
     from lakeshore.shipping.moved_values import MoveCall
+    from lakeshore.worker.running.script import Script
 
 _REFUSALS: Final = (PickleRefused, RuntimeMismatch, StaleSource, UnpackError, ContentError, UnknownInvocation)
 """Errors while loading a job that a retry would not fix."""
@@ -73,6 +74,7 @@ def perform(
     cancel: CancelScope,
     *,
     may_move: bool = False,
+    script: Script | None = None,
 ) -> Outcome:
     """Run one job function in this thread, in a copy of the thread's context variables.
 
@@ -84,6 +86,8 @@ def perform(
         A scope that was created for this run, in this thread.
     may_move : bool
         Whether the caller can give the job a new process if the outcome `asks_for_process`.
+    script : Script, optional
+        For a job whose threads are part of its work, and that ends its process unless it is a cell.
 
     Raises
     ------
@@ -91,7 +95,7 @@ def perform(
         If a frame was rejected because another worker has the job.
     """
     state = RunState(envelope, claimed, rules, sink, cancel)
-    run = _Run(state, may_move)
+    run = _Run(state, may_move, script)
     attempt = Attempt.of(rules.store, claimed, os.getpid())
     cancel.unblock = attempt.unblock
     cancel.with_programs = attempt.interrupting
@@ -138,8 +142,9 @@ def _outcome_of(state: RunState, results: Results, value: object, exc: BaseExcep
 class _Run:
     """One attempt at a job function: load it, and call it in its run context."""
 
-    def __init__(self, state: RunState, may_move: bool) -> None:
+    def __init__(self, state: RunState, may_move: bool, script: Script | None) -> None:
         self._state = state
+        self._script = script
         self._may_move = may_move
         self.outputs = JobOutputs(state)
         self._uploads = Uploads(state, self.outputs)
@@ -177,15 +182,25 @@ class _Run:
         project = self.project = JobProject(
             self._state.envelope, self._state.rules, self._state.open, self._state.note
         )
+        outcome = None
         try:
-            return self._call_recording(mount, relocate, project)
+            outcome = self._call_recording(mount, relocate, project)
+            return outcome
         except Exception as error:
             withheld.explain(error, stored_project(self._state.envelope).get("withheld", {}))
             raise
         finally:
             if not self._state.is_forked():
+                self._end_script(project, outcome)
                 with self._state.cancel.postponed():
                     project.close()
+
+    def _end_script(self, project: JobProject, outcome: Done | Failed | None) -> None:
+        """Run the exit handlers while the job has its settings. A stopped job leaves that to Python."""
+        state = self._state
+        if self._script is not None and "process" not in state.envelope.cfg and not state.cancel.stopping():
+            modules = () if project.modules is None else project.modules.modules.values()
+            self._script.end(modules, has_failed=not isinstance(outcome, Done))
 
     def _call_recording(
         self, mount: Mount | None, relocate: MoveCall | None, project: JobProject | None
@@ -261,7 +276,8 @@ class _Run:
         with context as run, logs_as(setup) if isinstance(setup, dict) else _NO_CONTEXT:
             self.outputs.begin(run.root)
             in_settings = _NO_CONTEXT if project is None else project.settings
-            with self._keeping_variables(), spares, in_settings, self._reporting_writes():
+            threads = _NO_CONTEXT if self._script is None else self._script.awaiting_threads(self._state)
+            with self._keeping_variables(), spares, in_settings, self._reporting_writes(), threads:
                 value = call(
                     fn,
                     args,

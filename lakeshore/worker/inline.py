@@ -10,14 +10,15 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
+from lakeshore import settings
 from lakeshore.errors import LakeshoreError
 from lakeshore.functions import transport
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.wire.origin import is_submitted_call
 from lakeshore.wire.resumable import resumes
 from lakeshore.worker import patches
 from lakeshore.worker.cancel import CancelScope
-from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.children.outdated import asks_for_process, in_new_process
 from lakeshore.worker.execute import perform
 from lakeshore.worker.garbage import Collector
@@ -25,7 +26,7 @@ from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.job_folder import folder_to_enter
 from lakeshore.worker.job_project import has_copies
 from lakeshore.worker.options import Rules
-from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token
+from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token, shell
 from lakeshore.worker.outcome import Done, Outcome
 from lakeshore.worker.reporting.journals import Flusher, Journals
 from lakeshore.worker.sigterm_effects import watch
@@ -40,13 +41,12 @@ _KEPT_VALUES: Final = "lakeshore.worker.once.values"
 
 
 class InlineRunner:
-    """Runs job functions in the slot's own thread.
+    """Runs the calls of the Python API in the slot's own thread, and gives other jobs to a `ChildRunner`.
 
-    Three kinds of job still get child processes: cells of ``%%lakeshore run``, jobs with ranks, and jobs from
-    a notebook in another directory, because other code may depend on this process's working directory.
-    So does a job that needs another version of a module whose top level must not run twice, and a job
-    with an owner, which shares no process with the jobs of others, and a call that resumes, whose snapshots
-    are of a whole process.
+    Those are the jobs of the magics, and calls that have ranks, or come from a notebook in another directory,
+    because other code may depend on this process's working directory. So is a call that needs another version
+    of a module whose top level must not run twice, one with an owner, which shares no process with the jobs
+    of others, and one that resumes, whose snapshots are of a whole process.
     """
 
     def __init__(
@@ -54,13 +54,14 @@ class InlineRunner:
         plane: Plane,
         rules: Rules,
         flusher: Flusher,
-        keeper: Keeper,
+        make_runner: Callable[..., ChildRunner],
         *,
         tee: Callable[[str], object] | None = None,
         once: bool = False,
     ) -> None:
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
-        self._keeper = keeper
+        # A kernel's environment goes on changing, which must not reach the jobs that it has already queued.
+        self._make_runner = functools.partial(make_runner, environment=settings.without_token())
         self._once = once
         # Restore the working directory after each job, except in a kernel, where it belongs to the user.
         self._directory = str(Path.cwd()) if owns_the_process() else None
@@ -72,6 +73,8 @@ class InlineRunner:
         self._child: ChildRunner | None = None
         self._has_children = hasattr(os, "fork") and not rules.registry  # which may not be picklable
         self._collector = Collector()
+        if not once and hasattr(shell(), "_lakeshore_session"):  # the notebook has the magics
+            self._children().expect_jobs()
 
     def send_ahead(self, claims: Sequence[Claimed]) -> None:
         """Do nothing, because this runner cannot start jobs ahead of `run`."""
@@ -82,8 +85,8 @@ class InlineRunner:
 
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job function and return its outcome."""
-        is_separated = (job.claimed.owner is not None or resumes(envelope.fn)) and self._can_separate
-        if is_separated or (envelope.cfg and self._needs_child(envelope.cfg)):
+        is_apart = job.claimed.owner is not None or resumes(envelope.fn) or is_submitted_call(envelope.cfg)
+        if (is_apart and self._can_separate) or (envelope.cfg and self._needs_child(envelope.cfg)):
             return self._run_in_child(job, envelope)
         self._collector.before_job()
         began = time.monotonic()
@@ -140,14 +143,13 @@ class InlineRunner:
             return True
 
     def _run_in_child(self, job: RunningJob, envelope: Envelope) -> Outcome:
-        from lakeshore.worker.children.process import ChildRunner  # most inline workers never need it
-
         self._stop_carrying()
-        if self._child is None:
-            self._child = ChildRunner(
-                self._plane, self._rules, self._flusher, self._keeper, tee=self._tee, once=True
-            )
-        return self._child.run(job, envelope)
+        return self._children().run(job, envelope)
+
+    def _children(self) -> ChildRunner:
+        if self._child is None:  # many inline workers never need it
+            self._child = self._make_runner()
+        return self._child
 
     def warm_up(self) -> None:
         """While no job is running, stop passing the run context to new threads, and free unused memory."""

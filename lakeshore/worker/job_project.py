@@ -82,7 +82,7 @@ class JobProject:
             project.get("surroundings"),
             open_content=self._open_content,
             note=self._note,
-            is_automatic=rules.is_automatic,
+            is_automatic=rules.is_own_worker_of(kernel_of(self._envelope)),
             is_child=rules.is_child,
         )
         self._ending.callback(self.settings.close)
@@ -96,17 +96,18 @@ class JobProject:
             self._load_changes(project)
 
     def _take_preloaded(self, project: Project) -> dict[str, str]:
-        """Check what a child has imported ahead of the job, and return the variables that this has set."""
+        """Check what a spare has imported ahead of the job, and return the variables that this has set."""
         if not self._rules.is_child or "preloads" not in project or "code" in self._envelope.cfg:
             return {}
-        from lakeshore.worker.preloading import in_child  # a worker on a thread does not need it
-        from lakeshore.worker.preloading.plan import Conditions
+        from lakeshore.worker.spares import imports  # a worker on a thread does not need it
+        from lakeshore.worker.spares.plan import Conditions
 
         stored = project["surroundings"]["variables"]
         variables = bytes(self._open_content(stored) if isinstance(stored, str) else stored)
-        conditions = Conditions(variables.decode(), project["surroundings"]["file"], working_folder() or "")
+        file, kernel = project["surroundings"]["file"], kernel_of(self._envelope)
+        conditions = Conditions(variables.decode(), file, working_folder() or "", kernel)
         own = [] if self.modules is None else [*self.modules.bundle.modules, *self.modules.copies]
-        return in_child.begin_job(project["preloads"], conditions, own, is_automatic=self._rules.is_automatic)
+        return imports.begin_job(project["preloads"], conditions, own, self._rules)
 
     def _has_modules(self, project: Project, mount: Mount | None) -> bool:
         """Return whether the job runs the submitter's code, instead of the worker's own version."""

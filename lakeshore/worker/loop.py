@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from lakeshore import settings
 from lakeshore.base import own_programs
 from lakeshore.base.posix import handling_signals
+from lakeshore.base.processes.identity import this_process
 from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
@@ -240,6 +241,7 @@ class Worker:
             is_automatic=share is not None and share.environment is not None,
             remote=files,
             store=store_of(self.plane),
+            worker=this_process(),
         )
         self.flusher = Flusher()
         quick = self.plane if remote is None else remote.with_timeout(max(2.0, options.lease / 3))
@@ -431,9 +433,11 @@ class Worker:
         else:
             from lakeshore.worker.inline import InlineRunner
 
-            once = self.options.once
+            make_runner = partial(self._child_runner, slot.keeper)
             slot.work(
-                InlineRunner(self.plane, self.rules, self.flusher, slot.keeper, tee=self.tee, once=once)
+                InlineRunner(
+                    self.plane, self.rules, self.flusher, make_runner, tee=self.tee, once=self.options.once
+                )
             )
 
     def _identify(self) -> None:
@@ -448,6 +452,7 @@ class Worker:
     def _child_runner(self, keeper: Keeper, **options: Any) -> ChildRunner:
         from lakeshore.worker.children.process import ChildRunner
 
+        is_inline = self._pool is None and self.options.isolation == "inline"
         return ChildRunner(
             self.plane,
             self.rules,
@@ -456,7 +461,8 @@ class Worker:
             tee=self.tee,
             once=self.options.once,
             most_jobs=self.options.jobs_per_process,
-            concurrency=1 if self.options.once else self.options.concurrency,
+            concurrency=1 if self.options.once or is_inline else self.options.concurrency,
+            is_inline=is_inline,
             queue=self.queue.name,
             **options,
         )

@@ -63,6 +63,8 @@ class Rules:
         The number of this process among the ranks of a job. See `lakeshore.worker.ranks`.
     is_child : bool
         Whether this is a child process, which each job has to itself.
+    worker : str
+        The result of `this_process` in the worker.
     """
 
     root: Path
@@ -80,6 +82,11 @@ class Rules:
     rank: int | None = None
     is_child: bool = False
     is_personal: bool = False
+    worker: str = ""
+
+    def is_own_worker_of(self, kernel: str) -> bool:
+        """Return whether a kernel's jobs get its whole environment, and not only its changes."""
+        return self.is_automatic or kernel == self.worker != ""
 
 
 class Event(NamedTuple):

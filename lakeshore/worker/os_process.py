@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import faulthandler
+import functools
 import logging
 import os
 import signal
@@ -32,16 +33,22 @@ _mask = threading.local()
 _forks = 0
 
 
+@functools.cache
+def c_library() -> Any:
+    """Return the C functions that this process has loaded, on a POSIX system."""
+    import ctypes
+
+    return ctypes.CDLL(None)
+
+
 def reuse_memory() -> None:
     """On glibc, let this process keep up to 64 MiB of freed memory for reuse.
 
     By default glibc does this only after it has freed a block of 32 MiB. Until then, each 1 MiB value returns
     its memory to the system, and the next value has to fault it in page by page.
     """
-    import ctypes
-
     with contextlib.suppress(AttributeError, TypeError):  # macOS and Windows
-        mallopt = ctypes.CDLL(None).mallopt
+        mallopt = c_library().mallopt
         mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES // 2)
         mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
 

@@ -523,6 +523,7 @@ class CallPickler(ImportingPickler):
             )
         self.needs.imports = self._mentions.imports
         self.needs.steers_imports = self._mentions.steers_imports
+        self.needs.may_keep = "once" in self._mentions.names
         self.needs.may_seed = self._mentions.may_seed
         fields = self.needs.fields
         imported = list(filter(self.is_imported, sorted(self.needs.bundle.needed)))

@@ -27,6 +27,8 @@ class Needs:
         Whether that code may change how a library is imported.
     may_seed : bool
         Whether it may give a random generator a seed or a state.
+    may_keep : bool
+        Whether it may call `run.once`.
     """
 
     fields: Project = field(default_factory=Project)
@@ -38,3 +40,4 @@ class Needs:
     imports: set[str] = field(default_factory=set)
     steers_imports: bool = False
     may_seed: bool = False
+    may_keep: bool = False

@@ -1,7 +1,7 @@
 """Chooses the libraries that a process may have imported before it gets a notebook's call.
 
-They are those that the notebook has imported, in its order, if their import is known to be harmless. A call
-gets none if its code could notice the difference. See `lakeshore.worker.preloading` for the worker's side.
+They are the installed ones that the notebook and the user's modules have imported, in that order. A call gets
+none if its code could notice the difference. See `lakeshore.worker.spares` for the worker's side.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ import functools
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.analysis import import_steering
 from lakeshore.analysis.modules import (
     find_own,
+    is_among_packages,
     is_importable,
     is_own,
     is_standard_or_ours,
@@ -24,9 +25,11 @@ from lakeshore.analysis.modules import (
 from lakeshore.analysis.set_up_names import SEEDS
 from lakeshore.base import hooks
 from lakeshore.base.integrations.registry import package_of
-from lakeshore.functions.project.import_path import read_file
 from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import Bundle
+
+_OF_THE_KERNEL: Final = frozenset({"IPython", "google", "ipykernel", "ipywidgets", "lakeshore_widgets"})
+"""Notebooks name these packages, and Colab's, for their own sake."""
 
 
 def of_notebook() -> tuple[str, ...]:
@@ -74,18 +77,13 @@ def _is_library(package: str) -> bool:
 
 @functools.lru_cache(maxsize=1)
 def _of_notebook(n_modules: int, n_names: int) -> tuple[str, ...]:
-    allowed = sys.modules.keys() & hooks.preloadable_libraries()
-    if not allowed:
-        return ()
+    named = {*_packages_named_in(_notebooks_names(), set()), *hooks.large_libraries()} - _OF_THE_KERNEL
     # Python lists a module when its import ends, so each library follows those that it needs.
-    libraries = tuple(name for name in list(sys.modules) if name in allowed and not is_own(sys.modules[name]))
-    named_earlier = []
-    for package in _packages_named_in(_notebooks_names(), set()):
-        if package in libraries:
-            named_earlier.append(package)
-        elif len(named_earlier) < len(libraries) and _must_come_first(package, libraries):
-            return tuple(name for name in libraries if name in named_earlier)
-    return libraries
+    return tuple(name for name in list(sys.modules) if name in named and _is_installed(sys.modules[name]))
+
+
+def _is_installed(module: object) -> bool:
+    return not is_own(module) and any(map(is_among_packages, location_of(module).places))
 
 
 def _notebooks_names() -> Mapping[str, Any]:
@@ -115,19 +113,6 @@ def _home_of(value: object) -> str | None:
     elif kind is FunctionType or issubclass(kind, type):
         name = getattr(value, "__module__", None)
     return name if type(name) is str and name != "__main__" else None
-
-
-@functools.lru_cache(maxsize=256)
-def _must_come_first(package: str, libraries: tuple[str, ...]) -> bool:
-    """Return whether the import of a library may change how later libraries are imported."""
-    if package in ("IPython", "ipykernel"):  # every notebook names them, and no job imports them first
-        return False
-    if hooks.comes_first(package):
-        return True
-    modules = [module for name, module in sys.modules.copy().items() if package_of(name) == package]
-    files = {location_of(module).file or "" for module in modules}
-    sources = (read_file(file) or b"" for file in files if file.endswith(".py"))
-    return any(import_steering.import_steers(source, libraries) for source in sources)
 
 
 def _bundle_steers(bundle: Bundle, libraries: tuple[str, ...]) -> bool:

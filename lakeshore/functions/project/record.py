@@ -74,6 +74,8 @@ class Project(TypedDict, total=False):
     preloads, required_preloads : list of str
         The libraries that a process may have imported before the call, and those that it must have imported.
         See `preloads`.
+    may_keep : bool
+        Whether the call's code may use `run.once`, so that it gets the process with those values.
     surroundings : dict
         See `lakeshore.functions.project.surroundings`. Only the jobs of a notebook have them.
     """
@@ -99,6 +101,7 @@ class Project(TypedDict, total=False):
     configuring: dict[str, list[str]]
     preloads: list[str]
     required_preloads: list[str]
+    may_keep: bool
     surroundings: Any
 
 

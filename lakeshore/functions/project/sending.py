@@ -124,8 +124,15 @@ def with_project(
             project["preloads"] = list(libraries)
         if required := preloads.required_by(call.needs, libraries):
             project["required_preloads"] = required
+        if call.needs is not None and _may_keep(call.needs):
+            project["may_keep"] = True
     fn = {name: value for name, value in described.items() if name != "needs"}
     return fn | {"project": project} if project else fn
+
+
+def _may_keep(needs: Needs) -> bool:
+    modules = needs.bundle.modules
+    return needs.may_keep or any(b".once" in modules[name].source for name in needs.bundle.needed)
 
 
 def _project_of(needs: Needs, split: Split | None, batch: dict[Any, Any]) -> Project:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import codecs
 import contextlib
+import io
 import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from lakeshore.base.locks import Lock
@@ -37,6 +39,14 @@ _GATHER_WAIT: Final = 2
 """Milliseconds for which a stream's text may pile up, after `_BURST_READS` small reads of it in a row."""
 
 
+def _discard_all(descriptor: int) -> None:
+    with contextlib.suppress(OSError), io.FileIO(descriptor) as stream:
+        if sys.platform != "win32":
+            os.set_blocking(descriptor, True)
+        while stream.read(_READ):
+            pass
+
+
 class ChildProcess:
     """One child process, and the socket and pipes that connect to it.
 
@@ -50,6 +60,8 @@ class ChildProcess:
         Whether it may run any more code, which it may not after its GPU has failed or its job was abandoned.
     ends_for_stop : bool
         Whether it must end because a job was stopped, which is no reason to end the programs of other jobs.
+    has_values : bool
+        Whether it has kept values of `run.once` after its latest job.
     has_succeeded : bool
         Whether its latest job has succeeded.
     hash_seed : str
@@ -62,7 +74,7 @@ class ChildProcess:
         self.n_jobs = 0
         self.is_usable = True
         self.ends_for_stop = False
-        self.has_succeeded = False
+        self.has_values = self.has_succeeded = False
         self.hash_seed = spawned.hash_seed
         self.stacks = spawned.stacks
         self._inbox = pipe.Inbox(self._socket)
@@ -91,6 +103,17 @@ class ChildProcess:
         """Send one message. If the child has exited, the next `listen` reports that."""
         with contextlib.suppress(OSError):
             pipe.send(self._socket, list(message))
+
+    def send_all(self, messages: list[list[Any]]) -> None:
+        """Send messages so that they arrive together."""
+        with contextlib.suppress(OSError):
+            pipe.send(self._socket, *messages)
+
+    def fork(self, descriptors: Sequence[int], on_close: Callable[[], None]) -> Any:
+        """Return a fork of this child, which is a spare that has agreed to that."""
+        from lakeshore.worker.spares.forks import Forked  # only Linux has what it needs
+
+        return Forked(self._socket, descriptors, on_close)
 
     def send_jobs(self, claims: Iterable[Claimed], *, follow: bool = False) -> None:
         """Send jobs for the child to run in order. The caller must call `begin` for each of them.
@@ -334,8 +357,11 @@ class ChildProcess:
             with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a zombie
                 os.killpg(self.pid, signal.SIGHUP)
 
-    def close(self) -> int:
-        """Stop the child, killing it after `CLOSE_WAIT`. Return its exit code (negative for a signal)."""
+    def close(self, *, leaves_programs: bool = False) -> int:
+        """Stop the child, killing it after `CLOSE_WAIT`. Return its exit code (negative for a signal).
+
+        If it `leaves_programs`, as a script does, they can go on printing.
+        """
         with self._lock:
             self._ahead.clear()
             self._spawned.close_lines()
@@ -344,6 +370,10 @@ class ChildProcess:
             self.discard_output()  # a full pipe would block an exit handler
             if time.monotonic() > until:
                 self.kill()
+        for descriptor in tuple(self._outputs) if leaves_programs else ():
+            self._read(descriptor, lambda name, text: None, _READ)
+            if descriptor in self._outputs:  # another process has the pipe
+                threading.Thread(target=_discard_all, args=[os.dup(descriptor)], daemon=True).start()
         if sys.platform == "win32":
             self._process.keeps_programs = self.has_succeeded
         self._spawned.close()

@@ -125,7 +125,7 @@ class Conversation:
         self._has_resumed_snapshot = False
         self._is_call = False  # whether the snapshots are those of a call rather than of a cell
         self._holdings: Holdings | None = None
-        self.plan: bytes | None = None  # see `lakeshore.worker.preloading`
+        self.plan: bytes | None = None  # see `lakeshore.worker.spares`
         self._refusal: Failed | None = None  # set if a piece of a large result or a notification is rejected
 
     def begin_call(self) -> None:
@@ -143,6 +143,7 @@ class Conversation:
             If a frame was rejected. The function has been stopped by then.
         """
         child = self._child
+        child.has_values = False
         lost: ClaimLost | None = None
         outcome: Outcome | None = None
         child.has_succeeded = False
@@ -237,6 +238,8 @@ class Conversation:
             self._is_leaving = True
         elif kind == "unusable":
             self._child.is_usable = False
+        elif kind == "keeps":
+            self._child.has_values = True
         elif kind == "plan":
             self.plan = fields[0]
         elif kind == "holds":

@@ -31,13 +31,16 @@
                   v  (all three threads)                |   the worker's pipe closes |
                 plane                                   +----------------------------+
 
-Each slot has its own thread and its own child, which leads a process group and is reused for later jobs. All
-slots share the flusher and the heartbeat. `lakeshore.worker.children.spawned` starts the child, and
-`lakeshore.worker.children.pipe` frames the messages. The cells of a notebook run in a separate child, which
-`lakeshore.worker.children.keeper` keeps between them. A job with ranks gets new children; see
-`lakeshore.worker.ranks`. Two more pipes, and a thread of the child, tell the worker where the job's code is;
-see `lakeshore.worker.reporting.stack_probes`. Before its first job, an idle child imports the libraries of a
-notebook; see `lakeshore.worker.preloading`.
+Each slot has its own thread, and each child leads a process group. All slots share the flusher and the
+heartbeat. `lakeshore.worker.children.spawned` starts a child, and `lakeshore.worker.children.pipe` frames the
+messages. Two more pipes, and a thread of the child, tell the worker where the job's code is; see
+`lakeshore.worker.reporting.stack_probes`. Which child a job gets depends on its kind:
+
+- A call of ``%%lakeshore submit`` gets a new one from `lakeshore.worker.spares`, which has exited by the time
+  that the job is completed. Only the values of `run.once` keep it, for the later calls that may use them.
+- The calls of the Python API share one.
+- So do the cells of a notebook. `lakeshore.worker.children.keeper` keeps it between them.
+- A job with ranks gets new children; see `lakeshore.worker.ranks`.
 
 The worker holds the claim, renews the lease, writes the journals and completes the job. A crash of the child
 therefore costs one attempt, and never the worker. With a control plane, the child has a client of its own,
@@ -49,17 +52,19 @@ is taken back.
 
 To stop a job, the worker writes the job's number to the life line and sends SIGTERM. If the job does not
 stop, the worker kills the child. `lakeshore.worker.programs` ends the programs that the job has started. For
-any other SIGTERM, see `lakeshore.worker.sigterm_effects`. An interrupt is a plain SIGINT, after which the
-child is kept, like a kernel.
+any other SIGTERM, see `lakeshore.worker.sigterm_effects`. An interrupt is a plain SIGINT, after which only
+the child of cells is kept, like a kernel. Any other may have half imported a module.
 """
 
 from __future__ import annotations
 
 import contextlib
+import re
 import signal
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -69,13 +74,16 @@ from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.planes.store_names import store_of
 from lakeshore.wire import Envelope, ranks
 from lakeshore.wire.job_config import JobConfig
+from lakeshore.wire.origin import is_submitted_call
 from lakeshore.wire.resumable import resumes
+from lakeshore.worker.children import gpu_use
 from lakeshore.worker.children.child_process import ChildProcess
 from lakeshore.worker.children.conversation import ChildCancelHandle, Conversation
-from lakeshore.worker.children.keeper import Holdings, Keeper
+from lakeshore.worker.children.keeper import Holdings, Keeper, hold_seconds
 from lakeshore.worker.children.outdated import asks_for_process, in_new_process
 from lakeshore.worker.children.spawned import Spawned
 from lakeshore.worker.heartbeat import RunningJob
+from lakeshore.worker.job_project import stored_project
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import (
     CannotRun,
@@ -84,20 +92,20 @@ from lakeshore.worker.outcome import (
     Outcome,
     Stopped,
 )
-from lakeshore.worker.preloading import preloader
-from lakeshore.worker.preloading.preloader import Preloader
 from lakeshore.worker.programs import ending
 from lakeshore.worker.programs.attempt import Attempt
 from lakeshore.worker.reporting.journals import Flusher, Journals
+from lakeshore.worker.spares.supply import Supply
 from lakeshore.worker.time_limit import Saves
 
 IDLE_SECONDS: Final = 60.0
-"""Seconds of idleness after which a child that has run jobs is replaced."""
+"""Seconds of idleness after which a child that has run jobs is replaced, unless it has values to keep."""
 _AHEAD_BYTES: Final = 64 * 1024
 """The maximum total size of the envelopes that are sent ahead, so that they fit into the socket's buffer."""
-_OWN_PROCESS: Final = wire.pack("process")
-"""These bytes occur in the envelope of every job that needs its own process, and in few others."""
-_WITH_RANKS: Final = wire.pack(ranks.KIND)
+_OWN_PROCESS: Final = re.compile(
+    b"|".join(re.escape(wire.pack(key)) for key in ("process", "notebook", ranks.KIND))
+)
+"""This occurs in the envelope of every job that does not run in the shared child, and in few others."""
 
 
 class _Ended(NamedTuple):
@@ -107,8 +115,18 @@ class _Ended(NamedTuple):
     holdings: Holdings | None
 
 
+@dataclass(slots=True)
+class _WithValues:
+    """The process of submitted calls that has values of `run.once`, and the functions that it has run."""
+
+    child: ChildProcess
+    functions: set[str]
+    code: str
+    ended_at: float = 0.0
+
+
 class ChildRunner:
-    """Runs the job functions of one slot in a child process, which is reused for later jobs.
+    """Runs the job functions of one slot in child processes.
 
     Parameters
     ----------
@@ -117,7 +135,11 @@ class ChildRunner:
     checks_gpus : bool
         Whether to refuse a job that has more ranks than this process has GPUs.
     queue : str, optional
-        The queue for which a notebook may say what to preload.
+        The queue for which a notebook may say what to import ahead.
+    is_inline : bool
+        Whether the worker runs most calls of the Python API itself, so that no child waits for them.
+    environment : mapping, optional
+        That of submitted calls, if it is not the present one of this process.
     """
 
     def __init__(
@@ -135,6 +157,8 @@ class ChildRunner:
         spawn: Callable[..., Spawned] = Spawned,
         checks_gpus: bool = True,
         queue: str | None = None,
+        is_inline: bool = False,
+        environment: Mapping[str, str] | None = None,
     ) -> None:
         posix.require("running a job in its own process")
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
@@ -145,48 +169,55 @@ class ChildRunner:
         self._is_in_allocation = bool(settings.allocation())
         self._once, self._most_jobs, self._concurrency = once, most_jobs, concurrency
         self._ended_at = 0.0  # when the child's last job finished
-        self._child: ChildProcess | None = None  # for jobs other than cells, whose child the keeper has
+        self._child: ChildProcess | None = None  # for the calls of the Python API
+        self._keeps_idle_child = not (once or is_inline)
+        self._with_values: _WithValues | None = None
         self._is_stale = False  # whether to replace the child once it has no jobs left
         # A job with its own code may need a new child, and only Linux reports a pipe's unread bytes.
         self._takes_ahead = rules.remote is None and most_jobs is None and sys.platform == "linux"
         self._code: str | None = None
         self._registry = _described(rules.registry)
-        self._preloader = Preloader(self._store, queue)
-        self._preloads = rules.allow_pickled and preloader.is_enabled()
-        if spawned is not None or not once:
+        start = partial(spawn, concurrency, **({} if environment is None else {"environment": environment}))
+        # Whoever supplies `spawn` tells the programs of two children apart by their first environment.
+        self._spares = Supply(
+            lambda **how: self._spawn(start(**how)), rules, queue, may_fork=spawn is Spawned
+        )
+        if spawned is not None or self._keeps_idle_child:
             self._child = self._spawn(spawned)
 
+    def expect_jobs(self) -> None:
+        """Start the spare for a first submitted call."""
+        self._spares.expect_jobs()
+
     def warm_up(self) -> None:
-        """Use idle time to wait until the child is ready, and to let it import a notebook's libraries.
+        """Use idle time to wait until the child is ready, and to let the spare import a notebook's libraries.
 
         A child that has run jobs is replaced after a while, because libraries hold on to RAM and GPU memory.
         """
+        self._end_unused_values()
         if self._child is None:
-            is_wanted = not self._once or (self._preloads and self._preloader.has_plan())
-            if is_wanted and self._keeper.holder is None:
+            if self._keeps_idle_child and self._keeper.holder is None:
                 self._start_idle_child()
-        elif self._child.n_jobs and time.monotonic() - self._ended_at >= IDLE_SECONDS:
-            self._replace()
-        child = self._child
-        if child is None:
-            return
-        child.wait_ready()
-        if self._preloads and not child.n_jobs and not self._preloader.advance(child):
-            self._replace()
+        elif self._child.n_jobs:
+            most_seconds = hold_seconds() if self._child.has_values else IDLE_SECONDS
+            if time.monotonic() - self._ended_at >= most_seconds:
+                self._replace()
+        if self._child is not None:
+            self._child.wait_ready()
+        if not self._once:
+            self._spares.prepare()
 
     def send_ahead(self, claims: Sequence[Claimed]) -> None:
         """Send these jobs ahead, so that they run without pauses. The first few may have been sent."""
         child = self._child
         if child is None or not self._takes_ahead or self._is_stale or self._code:
             return
-        if self._preloader.has_begun_in(child):  # its first job needs a check
-            return
         if not child.n_ahead and not child.is_idle():
             return
         size = 0
         for n, claimed in enumerate(claims):
             size += len(claimed.envelope)
-            if size > _AHEAD_BYTES or _OWN_PROCESS in claimed.envelope or _WITH_RANKS in claimed.envelope:
+            if size > _AHEAD_BYTES or _OWN_PROCESS.search(claimed.envelope):
                 claims = claims[:n]
                 break
         if len(claims) > max(1, child.n_ahead):
@@ -199,20 +230,93 @@ class ChildRunner:
 
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job function in a child, and return its outcome."""
-        if self._preloader.has_begun_in(self._child) and not self._preloader.hand_over(envelope):
-            self._discard()
         if "process" in envelope.cfg:
             return self._run_cell(job, envelope.cfg)
         if n_ranks := ranks.ranks_of(envelope.fn):
             return self._run_ranks(job, n_ranks)
         code = "" if self._rules.remote is None else self._rules.remote.code_of(envelope.cfg)
+        if is_submitted_call(envelope.cfg):
+            return self._run_submitted(job, envelope, code)
         if self._code not in (None, code):
             self._discard()  # it has loaded another job's code
+        is_first = self._child is None or not (self._child.n_jobs or self._child.n_ahead)
+        if is_first and self._spares.has_spare and stored_project(envelope).get("preloads"):
+            self._discard()
+            self._child = self._new_child(partial(self._spares.take, envelope, job.claimed.owner))
         run = partial(self._run_call, job, code, is_resumable=resumes(envelope.fn))
         outcome = run()
         if not asks_for_process(outcome):
             return outcome
         return in_new_process(job, run)
+
+    def _run_submitted(self, job: RunningJob, envelope: Envelope, code: str) -> Outcome:
+        """Run a call of the magic in a new process or, if it may use them, in the one with kept values."""
+        self._end_unused_values()
+        run = partial(self._run_as_script, job, envelope, code)
+        kept = self._with_values
+        if kept is not None:
+            may_use = envelope.name in kept.functions or stored_project(envelope).get("may_keep")
+            if may_use and kept.code == code:
+                kept.child.discard_output()
+                if not asks_for_process(outcome := run(kept.child)):
+                    return outcome
+                return in_new_process(job, lambda: self._run_submitted(job, envelope, code))
+            if gpu_use.is_used_under(kept.child.pid):  # nothing tells whether this job needs that memory
+                self._end_values()
+        child = self._child
+        if (
+            child is not None
+            and not (child.n_jobs or child.n_ahead or self._spares.has_spare)
+            and child.alive()
+        ):
+            self._child = None  # it is new too, and sooner ready
+            outcome = run(self._new_child(lambda: child))
+        else:
+            outcome = run(self._new_child(partial(self._spares.take, envelope, job.claimed.owner)))
+        if not asks_for_process(outcome):
+            return outcome
+        return in_new_process(job, lambda: run(self._new_child(self._spares.start_plain)))
+
+    def _run_as_script(self, job: RunningJob, envelope: Envelope, code: str, child: ChildProcess) -> Outcome:
+        """Run a call, and end its process unless that has values to keep. Its GPU memory is then free."""
+        outcome = None
+        try:
+            child.send_jobs([job.claimed], follow=True)
+            if not self._once:
+                self._spares.prepare(is_idle=False)
+            outcome = self._converse(child, job, is_cell=False, is_resumable=resumes(envelope.fn)).outcome
+            return outcome
+        finally:
+            kept = self._with_values
+            is_kept = kept is not None and kept.child is child
+            if outcome is not None and child.has_values and self._may_go_on(job, child, outcome):
+                if kept is None or not is_kept:
+                    self._end_values()
+                    kept = self._with_values = _WithValues(child, set(), code)
+                kept.functions.add(envelope.name)
+                kept.ended_at = time.monotonic()
+            else:
+                if is_kept:
+                    self._with_values = None
+                if isinstance(outcome, Done):
+                    child.close(leaves_programs=True)
+                else:  # after a lost claim, another attempt may be writing the same files
+                    child.is_usable &= outcome is not None and job.reason in (None, "cancelled", "timeout")
+                    child.end()
+
+    def _end_unused_values(self) -> None:
+        kept = self._with_values
+        if kept is None:
+            return
+        if not kept.child.alive() or time.monotonic() - kept.ended_at >= hold_seconds():
+            self._end_values()
+        else:
+            kept.child.discard_output()
+
+    def _end_values(self) -> None:
+        kept, self._with_values = self._with_values, None
+        if kept is not None:
+            kept.child.end()
 
     def _run_call(self, job: RunningJob, code: str, *, is_resumable: bool) -> Outcome:
         child = self._child
@@ -226,13 +330,18 @@ class ChildRunner:
             outcome = self._converse(child, job, is_cell=False, is_resumable=is_resumable).outcome
             self._ended_at = time.monotonic()
             has_ended = job.reason in (None, "cancelled", "timeout")
-            keep = job.reason is None and self._may_reuse(child) and not asks_for_process(outcome)
+            keep = self._may_go_on(job, child, outcome)
             return outcome
         finally:
             child.is_usable &= has_ended  # otherwise another attempt may be writing the same files
             self._is_stale = self._is_stale or not keep
             if self._is_stale and not (child.take_back() and child.alive()):
                 self._replace()
+
+    def _may_go_on(self, job: RunningJob, child: ChildProcess, outcome: Outcome) -> bool:
+        """Return whether the child of a call may run another one."""
+        is_disturbed = job.reason is not None or job.interrupted_at is not None
+        return not is_disturbed and self._may_reuse(child) and not asks_for_process(outcome)
 
     def _may_reuse(self, child: ChildProcess) -> bool:
         return child.is_usable and child.alive() and child.n_jobs != self._most_jobs
@@ -259,6 +368,7 @@ class ChildRunner:
 
     def _cell_child(self, cfg: JobConfig) -> ChildProcess:
         """Return the kernel's kept process or a new one. The child of other jobs gives up its memory."""
+        self._end_values()
         child = self._keeper.resume(str(cfg["process"]))
         if child is not None:
             self._discard()
@@ -281,6 +391,7 @@ class ChildRunner:
         if self._checks_gpus and (refusal := gpus.refusal(self._plane, job.claimed, n_ranks)) is not None:
             return refusal
         self._discard()
+        self._end_values()
         threads = environment.threads_of_rank(n_ranks, self._concurrency)
         children: list[ChildProcess] = []
         with contextlib.ExitStack() as endings:
@@ -334,17 +445,21 @@ class ChildRunner:
             child.ends_for_stop = cancel.reason is not None and conversation.holdings() is None
         cancel.close()
         child.n_jobs += 1
-        self._preloader.note_job(conversation.plan)
+        if conversation.plan is not None:
+            self._spares.note_job(conversation.plan)
         journals.close(has_result=isinstance(outcome, Done))
         return _Ended(outcome, conversation.holdings())
 
     def replace_used_child(self) -> None:
         """End the child if it has run a function, so that all of its memory is freed."""
+        self._end_values()
         if self._child is not None and self._child.n_jobs:
             self._replace()
 
     def close(self) -> None:
-        """Stop the child."""
+        """Stop the children."""
+        self._end_values()
+        self._spares.close()
         if self._child is not None:
             self._child.close()
             self._child = None
@@ -353,17 +468,24 @@ class ChildRunner:
         child = self._child
         if child is None or not child.alive():
             self._discard()
-            try:
-                child = self._child = self._spawn(self._start_process(self._concurrency, hash_seed))
-            except OSError as exc:
-                raise CannotRun(f"could not start a child process to run jobs: {exc}") from exc
+            start = partial(self._start_process, self._concurrency, hash_seed)
+            child = self._child = self._new_child(lambda: self._spawn(start()))
+        child.wait_ready()
+        child.discard_output()
+        return child
+
+    def _new_child(self, start: Callable[[], ChildProcess]) -> ChildProcess:
+        try:
+            child = start()
+        except OSError as exc:
+            raise CannotRun(f"could not start a child process to run jobs: {exc}") from exc
         child.wait_ready()
         child.discard_output()
         return child
 
     def _replace(self) -> None:
         self._discard()
-        if not self._once:
+        if self._keeps_idle_child:
             self._start_idle_child()
 
     def _start_idle_child(self) -> None:
@@ -387,6 +509,7 @@ class ChildRunner:
             "job_folders": rules.job_folders,
             "is_automatic": rules.is_automatic,
             "store": self._store,
+            "worker": rules.worker,
             "rank": rank,
             "is_personal": rules.is_personal,
             "max_payload": rules.max_payload,

@@ -13,8 +13,8 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
 
 from lakeshore import settings
 from lakeshore.base import own_copy
@@ -32,6 +32,20 @@ _SAME_HASHES: Final = {"PYTHONHASHSEED": "0"}
 """With this, a cell that resumes in another process finds its sets of strings in the same order."""
 
 
+def _spawn(descriptors: Sequence[int], environment: dict[str, str]) -> subprocess.Popen[bytes]:
+    import_path = [*own_copy.import_path(), *sys.path]  # after an upgrade, the child still has our code
+    numbers = " ".join(map(str, (os.getpid(), *descriptors)))
+    return subprocess.Popen(  # noqa: S603 - our own interpreter and module
+        [sys.executable, "-c", _START, numbers, json.dumps(import_path)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        pass_fds=descriptors,
+        process_group=0,
+        env=environment | {"PATH": with_own_programs(environment.get("PATH"))},
+    )
+
+
 class Spawned:
     """A child process, the worker's end of its socket, and both ends of its grants pipe.
 
@@ -46,6 +60,10 @@ class Spawned:
         The child's PYTHONHASHSEED, which overrides the worker's.
     variables : mapping, optional
         More environment variables, which override the worker's too.
+    environment : mapping, optional
+        The worker's environment, if that is not the present one of this process.
+    fork : callable, optional
+        Starts the process instead of `Popen`, given its descriptors. See `lakeshore.worker.spares`.
 
     Raises
     ------
@@ -54,15 +72,17 @@ class Spawned:
     """
 
     def __init__(
-        self, concurrency: int = 1, hash_seed: str | None = None, variables: Mapping[str, str] | None = None
+        self,
+        concurrency: int = 1,
+        hash_seed: str | None = None,
+        variables: Mapping[str, str] | None = None,
+        *,
+        environment: Mapping[str, str] | None = None,
+        fork: Callable[[Sequence[int]], Any] | None = None,
     ) -> None:
-        environment = _SAME_HASHES | settings.without_token() | thread_limits(concurrency)
-        environment.update(variables or {})
-        environment["PATH"] = with_own_programs(environment.get("PATH"))
-        if hash_seed is not None:
-            environment["PYTHONHASHSEED"] = hash_seed
-        self.hash_seed = environment["PYTHONHASHSEED"]
-        import_path = [*own_copy.import_path(), *sys.path]  # after an upgrade, the child still has our code
+        ours = settings.without_token() if environment is None and fork is None else environment or {}
+        ours = {**_SAME_HASHES, **ours, **thread_limits(concurrency), **(variables or {})}
+        self.hash_seed = ours["PYTHONHASHSEED"] = ours["PYTHONHASHSEED"] if hash_seed is None else hash_seed
         self.socket, theirs = socket.socketpair()
         # Only this end has a large buffer: jobs may be large, but the child's frames must not pile up.
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
@@ -71,23 +91,11 @@ class Spawned:
         hang_up, alive = os.pipe()  # it carries no data, and the child exits when it is closed
         self._alive = io.FileIO(alive, "w")
         self.stacks = StackPipes()
-        questions, answers = self.stacks.theirs
+        descriptors = (theirs.fileno(), self.grants[0], hang_up, *self.stacks.theirs)
         with theirs, io.FileIO(hang_up):
             try:
-                self.process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-                    [
-                        sys.executable,
-                        "-c",
-                        _START,
-                        f"{theirs.fileno()} {self.grants[0]} {os.getpid()} {hang_up} {questions} {answers}",
-                        json.dumps(import_path),
-                    ],
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    stderr=subprocess.PIPE,
-                    pass_fds=(theirs.fileno(), self.grants[0], hang_up, questions, answers),
-                    process_group=0,
-                    env=environment,
+                self.process: subprocess.Popen[bytes] = (
+                    fork(descriptors) if fork else _spawn(descriptors, ours)
                 )
             except BaseException:
                 self.close_lines()

@@ -1,0 +1,143 @@
+"""End a submitted call as Python ends a script: wait for its threads, run exit handlers, complete files.
+
+Python's own exit would come too late, since a job's result and files are stored before it. It would also
+take longer than a short job, because it frees each object of every library.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import gc
+import io
+import math
+import sys
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from types import ModuleType
+from typing import Final
+
+from lakeshore.base.text import first_line, some
+from lakeshore.errors import ClaimLost, JobCancelled
+from lakeshore.worker.running.state import RunState
+
+AFTER_ERROR_SECONDS: Final = 30.0
+"""How long a job that has raised waits for its threads. They may be waiting for what it no longer does."""
+_STEP: Final = 0.02
+_SILENT_SECONDS: Final = 0.5
+_POOLS: Final = "concurrent.futures.thread"
+_KEPT_VALUES: Final = "lakeshore.worker.once.values"
+_FILE: Final = io.IOBase.__base__
+"""The class in C of all files. Unlike with `io.IOBase`, a test for it runs no code."""
+
+
+class Script:
+    """The end of one job, in a child process.
+
+    Attributes
+    ----------
+    has_ended : bool
+        Whether the exit handlers have run, so that the process must exit.
+    """
+
+    def __init__(self) -> None:
+        self.has_ended = False
+        self._earlier = set(threading.enumerate())
+        self._has_left_threads = False
+        self._modules: list[ModuleType] = []
+
+    @contextlib.contextmanager
+    def awaiting_threads(self, state: RunState) -> Iterator[None]:
+        """After the block, wait for the threads that the job has started, unless it has been stopped."""
+        try:
+            yield
+        except (JobCancelled, ClaimLost):
+            raise
+        except BaseException as error:
+            if not state.is_forked():
+                self._wait(state, f"has raised {type(error).__name__}", AFTER_ERROR_SECONDS)
+            raise
+        if not state.is_forked():
+            self._wait(state, "has returned", math.inf)
+
+    def _wait(self, state: RunState, ending: str, most_seconds: float) -> None:
+        """Wait while the pools still take work, as in a kernel. At Python's exit, they would refuse it."""
+        began, main = time.monotonic(), threading.main_thread()
+        awaited: threading.Thread | None = None
+        try:
+            while (working := self._working()) and time.monotonic() < began + most_seconds:
+                vars(main)["is_alive"] = bool  # a thread may be watching for the end of the script
+                if awaited not in working and time.monotonic() > began + _SILENT_SECONDS:
+                    awaited = working[0]
+                    state.note(
+                        f"the function {ending}, and the job is waiting for {_named(working)}. To stop "
+                        f"waiting, run %lakeshore interrupt {state.claimed.id}"
+                    )
+                working[0].join(_STEP)
+        except KeyboardInterrupt:  # the function's result or error stands, and the job counts as interrupted
+            pass
+        finally:
+            vars(main).pop("is_alive", None)
+        if left := self._working():
+            self._has_left_threads = True
+            state.note(f"the job ends without waiting for {_named(left)}")
+
+    def _working(self) -> list[threading.Thread]:
+        threads = [each for each in threading.enumerate() if not (each.daemon or each in self._earlier)]
+        return [each for each in threads if not _is_idle_in_pool(each)]
+
+    def end(self, modules: Iterable[ModuleType], *, has_failed: bool) -> None:
+        """Run the exit handlers and flush all files, unless the process has values of `run.once` to keep."""
+        if has_kept_values():
+            return
+        self.has_ended = True
+        self._modules = list(modules)
+        processes = sys.modules.get("multiprocessing.process")
+        if processes is not None and (has_failed or self._has_left_threads):
+            for process in processes.active_children():  # an exit handler would wait for them without end
+                process.terminate()
+        if not self._has_left_threads:
+            for shut_down_pools in threading._threading_atexits[::-1]:  # type: ignore[attr-defined]
+                shut_down_pools()
+            if _POOLS in sys.modules:  # the job's files may have to be uploaded
+                vars(sys.modules[_POOLS])["_shutdown"] = False
+        atexit._run_exitfuncs()
+        _call_on_files("flush")
+
+    def free_objects(self) -> None:
+        """Run the finalizers that complete an archive or a database, once nothing needs the job's code."""
+        for module in reversed(self._modules):
+            vars(module).clear()
+        self._modules.clear()
+        gc.collect()
+        _call_on_files("close")
+
+
+def has_kept_values() -> bool:
+    """Free the values of `run.once` that jobs no longer use, and return whether others remain."""
+    return _KEPT_VALUES in sys.modules and bool(sys.modules[_KEPT_VALUES].free_after_job())
+
+
+def _named(threads: list[threading.Thread]) -> str:
+    names = [f"`{first_line(each.name, 60)}`" for each in threads]
+    return f"the thread{'s' * (len(names) > 1)} {some(names)}"
+
+
+def _is_idle_in_pool(thread: threading.Thread) -> bool:
+    if hasattr(thread, "pending_work_items"):  # it manages a pool of processes, also for joblib
+        return not thread.pending_work_items
+    frame = sys._current_frames().get(thread.ident or 0)
+    if frame is None or (frame.f_globals.get("__name__"), frame.f_code.co_name) != (_POOLS, "_worker"):
+        return False
+    return bool(frame.f_locals["work_queue"].empty()) and frame.f_locals.get("work_item") is None
+
+
+def _call_on_files(method: str) -> None:
+    """Call a method of each file that the job has open for writing, on wrappers before what they wrap."""
+    files = [each for each in gc.get_objects() if issubclass(type(each), _FILE)]
+    files.sort(key=lambda file: (isinstance(file, io.RawIOBase), isinstance(file, io.BufferedWriter)))
+    for file in files:
+        with contextlib.suppress(Exception):  # it is closed or has no descriptor. Python ignores errors too
+            if file.writable() and file.fileno() > 2:
+                getattr(file, method)()

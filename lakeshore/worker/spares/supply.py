@@ -1,0 +1,261 @@
+"""The worker's side: it keeps the plan and the spare of one slot, and gives each job a new process."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import sys
+import time
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Any, Final
+
+from lakeshore.base import hooks
+from lakeshore.base.file_version import FileVersion
+from lakeshore.base.integrations.registry import package_of
+from lakeshore.errors import LakeshoreError
+from lakeshore.wire import Envelope
+from lakeshore.worker import job_folder
+from lakeshore.worker.children.child_process import START_WAIT, ChildProcess
+from lakeshore.worker.job_project import stored_project
+from lakeshore.worker.options import Rules
+from lakeshore.worker.spares import plan as plans
+from lakeshore.worker.spares.plan import OURS, Conditions, Plan, library_of
+
+KEPT_SECONDS: Final = 3600.0
+"""How long a plan holds. After that, the worker gives the memory of the libraries back."""
+_NOTHING: Final = Plan(Conditions("", None, ""), [], [])
+
+
+class _Spare:
+    """A spare, and how far it has followed its plans.
+
+    Attributes
+    ----------
+    asked, libraries : set of str
+        The modules that it has been told to import, and their libraries.
+    pending : list of str
+        The libraries that it has yet to finish.
+    refused : str or None
+        The module whose import has made it exit.
+    """
+
+    def __init__(self, child: ChildProcess) -> None:
+        self.child = child
+        self.plan: Plan | None = None
+        self.asked: set[str] = set()
+        self.libraries: set[str] = set()
+        self.pending: list[str] = []
+        self.refused: str | None = None
+        self.n_users = 1  # the supply and each fork
+
+    def read(self, *, wait: bool = False) -> bool | None:
+        """Take its messages. With `wait`, return its answer to ``start``, or None if there is none."""
+        until = time.monotonic() + START_WAIT
+        while time.monotonic() < until and (wait or self.child.has_news()):
+            messages = self.child.listen(lambda name, text: None)  # the notebook has shown that output
+            if messages is None:
+                break
+            for kind, value in messages:
+                if kind == "may fork":
+                    return bool(value)
+                if kind == "imported":
+                    self.pending.remove(value)
+                else:
+                    self.refused = value
+        return None
+
+    def release(self) -> None:
+        """End the process if the caller was its last user."""
+        self.n_users -= 1
+        if not self.n_users:
+            self.child.end()
+
+
+class Supply:
+    """Provides the new processes of one slot. Its methods raise `OSError` if they cannot start one.
+
+    Parameters
+    ----------
+    start : callable
+        Starts a child, and takes the keyword arguments of `Spawned`.
+    queue : str, optional
+        The queue for which a notebook may say what to import.
+    """
+
+    def __init__(
+        self, start: Callable[..., ChildProcess], rules: Rules, queue: str | None, *, may_fork: bool
+    ) -> None:
+        self._start, self._rules, self._queue = start, rules, queue
+        self._may_fork = may_fork and sys.platform == "linux"
+        self._takes_libraries = rules.allow_pickled and os.environ.get("LAKESHORE_PRELOAD") != "0"
+        self._spare: _Spare | None = None
+        self._plan = _NOTHING
+        self._planned_at = 0.0
+        self._owner: str | None = None  # of the last job
+        self._reported: Conditions | None = None  # by the last job
+        self._file_version: FileVersion | None = None
+        self._refused: set[str] = set()  # the modules whose import has ended a spare
+
+    @property
+    def has_spare(self) -> bool:
+        """Whether a spare has been started."""
+        return self._spare is not None
+
+    def expect_jobs(self) -> None:
+        """Start a spare before any notebook or job has asked for one."""
+        self._planned_at = time.time()
+        self.prepare()
+
+    def prepare(self, *, is_idle: bool = True) -> None:
+        """Have a spare follow the plan. Queued jobs may be older than a notebook's plan, which thus waits."""
+        if is_idle:
+            self._read_notebooks_plan()
+        if time.time() - self._planned_at > KEPT_SECONDS:
+            self.forget()
+        if self._planned_at:
+            with contextlib.suppress(OSError):  # if the error persists, the next job raises it
+                spare = self._suitable_spare()
+                spare.child.send_all(self._requests(spare))
+
+    def take(self, envelope: Envelope, owner: str | None) -> ChildProcess:
+        """Return a new process for a job. The process itself checks whether its imports suit the job."""
+        if not self._planned_at:
+            self._read_notebooks_plan()
+        if owner != self._owner:  # the spare has the variables of its conditions in its memory
+            self._owner = owner
+            self.forget()
+        self._plan_for(envelope, owner)
+        spare = self._suitable_spare()
+        used = [package_of(each[0]) for each in envelope.fn.get("uses", ())]
+        if spare.pending and set(spare.pending).isdisjoint(used):
+            return self._start()  # which is sooner ready than an import that the job does not need
+        spare.child.send_all([*self._requests(spare), ["start", used]])
+        may_fork = spare.read(wait=True)
+        if may_fork:
+            with contextlib.suppress(OSError):  # the spare has died, or could not fork
+                child = self._start(fork=functools.partial(spare.child.fork, on_close=spare.release))
+                spare.n_users += 1
+                return child
+        elif may_fork is not None and spare.n_users == 1:
+            self._spare = None
+            return spare.child
+        self._drop(has_failed=may_fork is not False)
+        return self._start()
+
+    def start_plain(self) -> ChildProcess:
+        """Return a process without any library, for a job that the spare's imports have not suited."""
+        self.forget()
+        return self._start()
+
+    def note_job(self, packed: bytes) -> None:
+        """Take the plan that a job's process has reported at its end."""
+        plan = plans.unpacked(packed)
+        # Where each job has a directory of its own, no import would ever suit the next job.
+        is_steady = plan.conditions in (self._reported or plan.conditions, self._plan.conditions)
+        self._reported = plan.conditions
+        self._adopt(plan if is_steady else plan._replace(libraries=[]))
+
+    def forget(self) -> None:
+        """End the spare's use of libraries, until a job or a notebook names them again."""
+        if self._plan.libraries:
+            self._plan = self._plan._replace(conditions=_NOTHING.conditions, libraries=[])
+        if self._spare is not None and self._spare.libraries:
+            self._drop()
+
+    def close(self) -> None:
+        """End the spare, once its forks have ended."""
+        self._drop()
+
+    def _adopt(self, plan: Plan, at: float | None = None) -> None:
+        self._planned_at = at or time.time()
+        libraries = plan.libraries if self._takes_libraries else []
+        conditions = plan.conditions if libraries else _NOTHING.conditions
+        if plan.modules or (conditions, libraries) != self._plan[:2]:
+            modules = dict.fromkeys([*libraries, *hooks.late_modules(), *plan.modules, *self._plan.modules])
+            self._plan = Plan(conditions, libraries, list(modules))
+
+    def _plan_for(self, envelope: Envelope, owner: str | None) -> None:
+        """Expect a job's libraries and, as far as its envelope shows them, its conditions."""
+        project = stored_project(envelope)
+        libraries = [] if "code" in envelope.cfg else project.get("preloads", [])
+        conditions = self._plan.conditions
+        if libraries and owner is None and "directory" not in envelope.cfg.get("origin", ()):
+            stored, folder = project["surroundings"], job_folder.folder_of(envelope.cfg)
+            if folder and self._rules.job_folders and not isinstance(stored["variables"], str):
+                variables = bytes(stored["variables"]).decode()
+                conditions = Conditions(variables, stored["file"], folder, stored["kernel"])
+        self._adopt(Plan(conditions, libraries if conditions.folder else [], []))
+
+    def _suitable_spare(self) -> _Spare:
+        spare = self._spare
+        if spare is not None:
+            spare.read()
+            if not spare.child.alive():
+                self._drop(has_failed=True)
+            elif spare.libraries and spare.plan is not self._plan and not self._may_go_on(spare):
+                self._drop()
+        if self._spare is None:
+            self._spare = _Spare(self._start())
+        return self._spare
+
+    def _may_go_on(self, spare: _Spare) -> bool:
+        assert spare.plan is not None
+        old, new = spare.plan.conditions, self._plan.conditions
+        if not spare.libraries.issubset(self._plan.libraries) or old.folder != new.folder:
+            return False
+        return old == new or old.changes(self._rules) == new.changes(self._rules)
+
+    def _requests(self, spare: _Spare) -> list[list[Any]]:
+        """Return the message with what a spare has yet to learn of the plan, if there is anything."""
+        plan, is_new = self._plan, spare.plan is None
+        if spare.plan is plan:
+            return []
+        spare.plan = plan
+        libraries = _before_any(plan.libraries, self._refused)  # a later one may have to follow that library
+        wanted = {OURS, *libraries}
+        modules = [name for name in plan.modules if library_of(name) in wanted]
+        modules = [name for name in modules if name not in spare.asked and name not in self._refused]
+        if not modules and not is_new:
+            return []
+        steps = plans.by_library(modules, libraries)
+        spare.asked.update(modules)
+        spare.libraries.update(steps)
+        spare.pending += steps
+        packed = Plan(plan.conditions, libraries, modules).packed()
+        return [["import", packed, self._rules.is_automatic, self._rules.worker, self._may_fork]]
+
+    def _drop(self, *, has_failed: bool = False) -> None:
+        spare, self._spare = self._spare, None
+        if spare is None:
+            return
+        if has_failed and spare.refused is not None:
+            # The later modules of its library may well do the same, and would each cost another spare.
+            library = library_of(spare.refused)
+            modules = plans.by_library(self._plan.modules, [library]).get(library, [])
+            self._refused.update(modules[len(_before_any(modules, [spare.refused])) :])
+        elif has_failed:  # a crash, or the system has killed it for its memory
+            self._refused.update(spare.pending[:1])
+            self.forget()
+        spare.release()
+
+    @functools.cached_property
+    def _file(self) -> Path | None:
+        with contextlib.suppress(OSError, LakeshoreError):
+            return None if self._queue is None else plans.path_of(self._rules.store, self._queue)
+        return None
+
+    def _read_notebooks_plan(self) -> None:
+        """Take a plan that a notebook has written since the last look."""
+        if self._file is None:
+            return
+        with contextlib.suppress(OSError, ValueError, TypeError):  # most workers have no such file
+            status = self._file.stat()
+            if FileVersion.of(status) != self._file_version:
+                self._file_version = FileVersion.of(status)
+                self._adopt(plans.unpacked(self._file.read_bytes()), status.st_mtime)
+
+
+def _before_any(names: list[str], ends: Collection[str]) -> list[str]:
+    return names[: next((n for n, name in enumerate(names) if name in ends), None)]
