@@ -22,7 +22,7 @@ from lakeshore.base import hooks, posix
 from lakeshore.base.large_imports import importing
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import first_line, plural, visible
-from lakeshore.errors import DispatchError, UnknownInvocation
+from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.magics import commands
 from lakeshore.magics.overview import overview
 from lakeshore.notebook import job_refs
@@ -46,7 +46,7 @@ from lakeshore.operations.ownership import of_owner, pruning, selecting
 from lakeshore.operations.status import limits_text
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.planes.default import agent_url, default_plane
+from lakeshore.planes.default import agent_url, default_plane, require_own_workers
 from lakeshore.planes.limits import Limits
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.content import shown_size
@@ -385,10 +385,16 @@ class LineCommands:
             from lakeshore.notebook import kernel_workers, member_workers
 
         if options.action == "start":
+            plane = plane_of(options)
+            try:
+                require_own_workers(plane)
+            except NotSupported:  # so that one notebook runs with and without `connect`
+                say(["this line starts no worker, because the connected host starts its own"])
+                return None
             known = {each.name for each in fields(kernel_workers.Options)}
             wanted = {name: value for name, value in vars(options).items() if name in known}
             with importing():  # the store, the widgets and the code that runs a job
-                started = kernel_workers.start(plane_of(options), options.queue, **wanted)
+                started = kernel_workers.start(plane, options.queue, **wanted)
             if difference := kernel_workers.difference(started, kernel_workers.Options(**wanted)):
                 say([difference])
             elif "--exclusive" not in started.kind and (

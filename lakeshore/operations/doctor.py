@@ -8,6 +8,7 @@ import platform
 import shlex
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from lakeshore.base.text import duration, plural, size, some
@@ -19,6 +20,7 @@ from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.status import limits_of
 from lakeshore.operations.takers import Takers
 from lakeshore.operations.why import Render, Suggestion, why
+from lakeshore.planes import lasting_python
 from lakeshore.planes.base import BasePlane, capabilities
 from lakeshore.planes.content import cache
 from lakeshore.planes.contract import Plane, check_name
@@ -168,7 +170,7 @@ def _trust(plane: BasePlane) -> Finding:
 
 
 def versions() -> Iterator[Finding]:
-    """Check the installed packages for versions with known bugs."""
+    """Check the installed packages for versions with known bugs, and for missing parts."""
     yield Finding("lakeshore", "ok", f"{__version__}, Python {platform.python_version()}")
     try:
         yield Finding("sqlite", "ok", f"{check_sqlite_version()} (apsw {_version('apsw')})")
@@ -204,6 +206,22 @@ def versions() -> Iterator[Finding]:
         )
     else:
         yield Finding("ipywidgets", "ok", widgets)
+    yield from _jupyter_of_uv()
+
+
+def _jupyter_of_uv() -> Iterator[Finding]:
+    """Check the Jupyter of ``uv run --with``, which sees the data files of only one of its environments."""
+    if not lasting_python.is_temporary() or _version("jupyter_server") is None:
+        return
+    from jupyter_core.paths import jupyter_path  # few environments need it
+
+    parts = {"labextensions/jupyter-lakeshore": "extension for panels", "kernels/lakeshore": "durable kernel"}
+    missing = [
+        name for part, name in parts.items() if not any(Path(at).exists() for at in jupyter_path(part))
+    ]
+    if missing:
+        found = f"the Jupyter of `uv run --with` lacks lakeshore's {' and '.join(missing)}"
+        yield Finding("jupyter", "note", found, "run `!lakeshore kernel add` in a cell, and restart Jupyter")
 
 
 def queue_checks(plane: Plane, queues: dict[str, dict[str, int]], render: Render) -> Iterator[Finding]:

@@ -13,6 +13,7 @@ from typing import Final
 
 from lakeshore import settings
 from lakeshore.base import same_files
+from lakeshore.planes import lasting_python
 
 _HOSTS_NAMESPACE: Final = 0xEFFFFFFE
 """The inode of the UTS namespace outside all containers: ``PROC_UTS_INIT_INO`` in ``linux/proc_ns.h``."""
@@ -101,7 +102,7 @@ def environment_id() -> str:
     added = os.environ.get("PYTHONPATH", "")
     if not hasattr(os, "fork"):  # the automatic worker is a thread, which cannot enter a job's directory
         added += f"{os.pathsep}{working_folder()}"
-    return short_id(os.path.realpath(sys.prefix), sys.version, added)
+    return short_id(os.path.realpath(lasting_python.prefix()), sys.version, added)
 
 
 def working_folder() -> str | None:

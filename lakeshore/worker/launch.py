@@ -20,6 +20,7 @@ from lakeshore.base import posix
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.kernel_queues import kernel_of
+from lakeshore.planes.lasting_python import lasting
 from lakeshore.worker import record
 from lakeshore.worker.record import Record
 
@@ -238,6 +239,7 @@ class Launch:
         wanted = self.wanted
         daemon = replace(
             self.daemon,
+            python=lasting(self.daemon.python),  # every process of the worker then has this interpreter
             # An automatic worker serves all projects of its environment, so none of them is on its path.
             is_safe_path=wanted.environment is not None,
             detached=files.record,
@@ -255,7 +257,7 @@ class Launch:
             stderr=files.log,
             pass_fds=(files.record,),
             cwd=self.folder,
-            env=self.variables,
+            env={name: lasting(value) for name, value in self.variables.items()},
             start_new_session=True,
         )
 

@@ -195,6 +195,17 @@ def test_a_call_on_a_host_is_displayed_inspected_interrupted_and_debugged(notebo
     assert "8642" in kernel.wait(request).text
 
 
+def test_a_notebook_that_starts_a_worker_also_runs_on_a_host(notebook):
+    kernel = notebook()
+    ok(kernel, "%lakeshore connect gpubox")
+    for flags in ("", "--detach --workers 2"):
+        (line,) = ok(kernel, f"%lakeshore worker start gpu {flags}").splitlines()
+        assert "starts no worker" in line
+    ok(kernel, "%%lakeshore submit gpu -q -w -r power\npow(2, 3)")
+    assert kernel.value("power") == 8
+    ok(kernel, "%lakeshore worker stop gpu")
+
+
 @pytest.mark.parametrize(
     "page", ["guide/other-machine.md", pytest.param("lab-machine.md", marks=pytest.mark.long)]
 )

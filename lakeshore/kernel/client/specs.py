@@ -15,6 +15,7 @@ from typing import Final
 from jupyter_core.paths import jupyter_data_dir
 
 from lakeshore.base import own_code, own_copy
+from lakeshore.planes.lasting_python import lasting
 
 LOCAL: Final = "lakeshore"
 _OPTIONS: Final = "lakeshore.json"
@@ -62,7 +63,7 @@ class Spec:
         from lakeshore.agent.layout import save_json
 
         document = json.loads(own_code.read_text(__file__, "..", "spec", "kernel.json"))
-        document["argv"] = [sys.executable, *document["argv"][1:], f"--spec={self.folder}"]
+        document["argv"] = [lasting(sys.executable), *document["argv"][1:], f"--spec={self.folder}"]
         document["display_name"] = self.display_name
         self.folder.mkdir(parents=True, exist_ok=True)
         save_json(self.folder / _OPTIONS, asdict(self))
