@@ -21,6 +21,19 @@ class GpuUse(NamedTuple):
     limit_bytes: int
 
 
+class GpuMemory(NamedTuple):
+    """The memory of one GPU. In a container, the process ids may be missing, or may be those of the host."""
+
+    number: int
+    used_bytes: int
+    total_bytes: int
+    processes: list[Any]
+
+    def held_by(self, pids: Collection[int]) -> int:
+        """Return the bytes that the driver lists under these processes."""
+        return sum(each.usedGpuMemory or 0 for each in self.processes if each.pid in pids)
+
+
 class _Device(NamedTuple):
     """A GPU, with NVML's handle and its records of the processes that use the GPU."""
 
@@ -48,7 +61,7 @@ def gpu_use(pids: Collection[int]) -> GpuUse | None:
     if nvml is None:
         return None
     try:
-        busy = _busy_devices(nvml)
+        busy = [device for device in _devices(nvml) if device.processes]
         used = []
         for device in busy:
             amounts = [process.usedGpuMemory for process in device.processes if process.pid in pids]
@@ -62,16 +75,28 @@ def gpu_use(pids: Collection[int]) -> GpuUse | None:
         return None
 
 
-def _busy_devices(nvml: Any) -> list[_Device]:
-    """Return the devices that have any process."""
-    busy = []
+def fullest_gpu(pids: Collection[int]) -> GpuMemory | None:
+    """Return the GPU with the least free memory among those of some processes, or else the visible ones."""
+    nvml = _library()
+    if nvml is None:
+        return None
+    found = []
+    with contextlib.suppress(nvml.NVMLError):
+        devices = _devices(nvml)
+        used = [each for each in devices if any(process.pid in pids for process in each.processes)]
+        for device in used or [each for each in devices if _is_visible(nvml, each.number, each.handle)]:
+            whole = nvml.nvmlDeviceGetMemoryInfo(device.handle)
+            found.append(GpuMemory(device.number, whole.used, whole.total, device.processes))
+    return min(found, key=lambda each: each.total_bytes - each.used_bytes, default=None)
+
+
+def _devices(nvml: Any) -> list[_Device]:
+    devices = []
     for number in range(nvml.nvmlDeviceGetCount()):
         with contextlib.suppress(nvml.NVMLError):  # it belongs to another allocation, or has failed
             handle = nvml.nvmlDeviceGetHandleByIndex(number)
-            processes = nvml.nvmlDeviceGetComputeRunningProcesses(handle)
-            if processes:
-                busy.append(_Device(number, handle, processes))
-    return busy
+            devices.append(_Device(number, handle, nvml.nvmlDeviceGetComputeRunningProcesses(handle)))
+    return devices
 
 
 def _sum(nvml: Any, devices: list[tuple[Any, list[int | None]]]) -> GpuUse:

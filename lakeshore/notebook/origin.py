@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from typing import Any
 
 from lakeshore.base.text import encodable
 from lakeshore.planes.place import environment_id, machine_id, working_folder
+from lakeshore.planes.workers import traceable_id
 from lakeshore.worker.notebook_names import notebook_in
 
 MOST_CHARACTERS = 100_000
@@ -15,6 +17,7 @@ SUBMIT_CHARACTERS = 2_000_000
 """Maximum total length for all jobs of one submission. Each job still keeps `FEWEST_CHARACTERS`."""
 FEWEST_CHARACTERS = 400
 _ADDRESS = re.compile(r"(\w+://)[^\s'\"]+")
+kernel_id = functools.cache(traceable_id)
 
 
 def notebook_path(shell: Any) -> str | None:
@@ -38,6 +41,7 @@ def origin(shell: Any, *, number: str, source: str, n_jobs: int = 1) -> dict[str
         "source": recorded(source, n_jobs),
         "folder": working_folder(),
         "machine": machine_id(),
+        "kernel": kernel_id(),
         "environment": environment_id(),
     }
 

@@ -45,7 +45,7 @@ from lakeshore.worker.outcome import Done, Failed, Outcome, Reported, Stopped, f
 from lakeshore.worker.output import Sink
 from lakeshore.worker.programs.attempt import Attempt
 from lakeshore.worker.reporting.written_keys import record_keys
-from lakeshore.worker.running import loading
+from lakeshore.worker.running import gpu_memory, loading
 from lakeshore.worker.running.folders import Folders
 from lakeshore.worker.running.outputs import JobOutputs
 from lakeshore.worker.running.packing import Packer
@@ -134,7 +134,11 @@ def _outcome_of(state: RunState, results: Results, value: object, exc: BaseExcep
     if watch.is_affected(has_failed=exc is not None):
         return Stopped("release", None, results.frames)
     if exc is not None:
-        return failed(exc, refused=state.refused is exc, frames=results.frames)
+        failure = failed(exc, refused=state.refused is exc, frames=results.frames)
+        with tolerating("measure the GPU's memory"):
+            if gpu_memory.is_shortage(exc):
+                return gpu_memory.explained(failure, state.envelope.cfg.get("origin"))
+        return failure
     assert isinstance(value, Done)
     return value
 

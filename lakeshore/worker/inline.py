@@ -155,7 +155,7 @@ class InlineRunner:
         """While no job is running, stop passing the run context to new threads, and free unused memory."""
         self._stop_carrying()
         if _KEPT_VALUES in sys.modules:
-            sys.modules[_KEPT_VALUES].free_after_job()
+            sys.modules[_KEPT_VALUES].free_idle()
         if self._child is not None:
             self._child.warm_up()
 

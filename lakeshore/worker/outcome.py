@@ -38,6 +38,7 @@ FINISH_SECONDS: Final = 120.0
 
 PROCESS_DIED: Final = "ProcessDied"
 """The type of the error of a job whose process has ended without an outcome."""
+OUT_OF_GPU_MEMORY: Final = "OutOfGpuMemory"
 
 PACKAGE: Final = str(Path(version.__file__).parent) + os.sep
 """The directory of the lakeshore package."""
@@ -155,7 +156,7 @@ def failed(exc: BaseException, *, refused: bool = False, frames: int = 0) -> Fai
     """Convert an exception to a `Failed` outcome."""
     return Failed(
         type=_clean(exc.type if isinstance(exc, Reported) else type(exc).__name__, 200),
-        message=_message(exc),
+        message=message_of(exc),
         traceback=None if refused else user_traceback(exc),
         refused=refused,
         frames=frames,
@@ -246,7 +247,8 @@ def how_ended(code: int, kills: MemoryKills | None = None, usage: Usage | None =
     return f"was killed by {name} (signal {-code}; {hint}){figure}"
 
 
-def _message(exc: BaseException) -> str:
+def message_of(exc: BaseException) -> str:
+    """Return the text of any exception, in a form that can be stored."""
     try:
         if isinstance(exc, SystemExit):
             return f"the job function called sys.exit({exc.code!r:.200}); return a value or raise instead"

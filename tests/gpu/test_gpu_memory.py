@@ -181,3 +181,92 @@ def test_exclusive_jobs_run_although_the_notebook_has_a_context(lab):
     lab.note("why", notebook.run("%lakeshore why job").text)
     notebook.ok("torch.cuda.empty_cache()")
     assert notebook.finish(40).error is None
+
+
+FILL = """
+def total():
+    import pynvml
+    pynvml.nvmlInit()
+    return pynvml.nvmlDeviceGetMemoryInfo(pynvml.nvmlDeviceGetHandleByIndex(0)).total / GB
+def fill(*sizes):
+    return len([block(size) for size in sizes])
+"""
+
+
+def held(text, who):
+    return float(re.search(rf"{who} ([\d.]+) GiB", text)[1])
+
+
+@real
+@pytest.mark.parametrize("worker", ["thread", "automatic"])
+def test_a_lack_of_memory_names_the_holders(lab, worker):
+    notebook = lab.open(worker)
+    notebook.ok(FILL, "mine = block(2)")
+    notebook.submit("fill(4, 2 * total())")
+    shown = lab.note("error", notebook.finish().text)
+    assert "OutOfGpuMemory" in shown and "CUDA out of memory" in shown and "in fill" in shown
+    assert 4 < held(shown, "the job held") < 6 and 2 < held(shown, "the notebook") < 4
+    assert "torch.cuda.empty_cache()" in shown
+    notebook.ok("""
+def search():
+    try:
+        return fill(2 * total())
+    except torch.OutOfMemoryError:
+        return fill(1)
+""")
+    notebook.call("search()")
+    assert notebook.value("out") == 1
+    seen = notebook.run(f"%%lakeshore run {notebook.queue}\nfill(2 * total())")
+    assert seen.error == "OutOfMemoryError" and "OutOfGpuMemory" in lab.note("run", seen.text)
+
+
+@real
+@pytest.mark.alone
+def test_a_job_without_room_for_a_context_names_the_notebook(lab):
+    notebook = lab.open("thread")
+    notebook.ok(FILL, "mine = block(torch.cuda.mem_get_info()[0] / GB - 0.1)")
+    assert "this notebook holds" in lab.note("submit", notebook.submit("fill(1)").text)
+    shown = lab.note("error", notebook.finish().text)
+    assert "OutOfGpuMemory" in shown and held(shown, "the notebook") > 0.9 * notebook.value("total()")
+    notebook.ok("del mine; torch.cuda.empty_cache()")
+    notebook.call("fill(1)")
+
+
+@real
+@pytest.mark.alone
+def test_a_job_that_jax_in_the_notebook_starves_says_what_to_do(lab):
+    notebook = lab.open("thread")
+    notebook.ok(
+        FILL,
+        """
+import jax, jax.numpy as jnp
+mine = jnp.ones(3).block_until_ready()
+def train(size):
+    weights = [jnp.ones(GB // 4).block_until_ready() for _ in range(int(size))]
+    return weights[0].device.platform
+""",
+    )
+    assert "PREALLOCATE=false" in lab.note("submit", notebook.submit("train(0.5 * total())").text)
+    shown = lab.note("error", notebook.finish().text)
+    assert "OutOfGpuMemory" in shown and "PREALLOCATE=false" in shown
+    assert held(shown, "the notebook") > 0.7 * notebook.value("total()")
+    notebook.call("train(1)")
+    assert notebook.value("out") == "gpu"
+
+
+@real
+@pytest.mark.alone
+def test_a_sweep_over_models_needs_room_for_only_one(lab):
+    notebook = lab.open("thread")
+    notebook.ok(
+        FILL,
+        """
+from lakeshore import run
+def load(name):
+    return [block(1) for _ in range(int(0.6 * total()))]
+def score(name):
+    return len(run.once(load, name)) > 0
+""",
+    )
+    notebook.call("[score(name) for name in 'aabc']")
+    assert notebook.value("out") == [True] * 4

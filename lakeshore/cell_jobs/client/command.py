@@ -65,6 +65,7 @@ from lakeshore.states import TERMINAL, State
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, FRAMES, VALUE
 from lakeshore.worker import used_folders
+from lakeshore.worker.outcome import OUT_OF_GPU_MEMORY
 
 _MANY_MODULES: Final = 200
 _record_folder: Final = functools.lru_cache(maxsize=1)(used_folders.record)
@@ -423,6 +424,8 @@ def _error(row: JobRow, stored: Stored, applied: Applied, inputs: Inputs) -> Bas
             raise VariableGone(error.message)
         if not lines or error.type == "TimeoutError":
             raise error
+    if (failure := InvocationFailed.from_row(row)).type == OUT_OF_GPU_MEMORY:
+        lines.append(f"lakeshore: {failure.type}: {failure.message.splitlines()[0]}")
     unsent = inputs.cell["lookups"]["unsent"]
     for name in dict.fromkeys(lookups.named_by(error) + _missed(stored)):
         if name in unsent or name in inputs.left:

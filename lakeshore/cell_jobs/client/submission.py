@@ -28,13 +28,13 @@ from lakeshore.errors import (
 from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.functions.uses import packages_of
 from lakeshore.ids import new_id
+from lakeshore.notebook.origin import kernel_id
 from lakeshore.notebook.panels.surface import shows_notices
 from lakeshore.notebook.tables import say
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission, check_tags
 from lakeshore.planes.owners import user_of
 from lakeshore.planes.requirements import Requirements
-from lakeshore.planes.workers import traceable_id
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import new_differences
 from lakeshore.queues.notice import NotifyWarning, submit_with_notice
@@ -42,7 +42,6 @@ from lakeshore.shipping.upload import LABEL
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.parcel_records import Kind
 
-_kernel_id = functools.cache(traceable_id)
 """Lets a worker on the same machine notice that this kernel was killed."""
 _named_variables: WeakKeyDictionary[Plane, dict[str, str]] = WeakKeyDictionary()
 _proven_files: WeakKeyDictionary[Plane, set[str]] = WeakKeyDictionary()
@@ -234,7 +233,7 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         call = call.with_cfg(
             origin=cell.place,
             process=self._process,
-            kernel=_kernel_id(),
+            kernel=kernel_id(),
             lazy_content=True,
             holds=[*job_inputs.contents(), *batch.split.parts],
             shown=[

@@ -7,7 +7,7 @@ import sys
 from typing import Any, Final
 
 from lakeshore.integrations.torch.devices import backends, idle_gpu, records
-from lakeshore.worker.children.gpu_use import GPU_LIBRARIES, GpuLibrary
+from lakeshore.worker.children.gpu_use import GPU_LIBRARIES, SHARING_ADVICE, GpuLibrary
 
 _WITH_DEVICE_FILES: Final = ("cuda", "xpu")
 
@@ -77,6 +77,7 @@ def _free_cache() -> None:
         backends.module_of("mps").empty_cache()
 
 
+SHARING_ADVICE.add("torch", "delete its tensors and call `torch.cuda.empty_cache()`")
 GPU_LIBRARIES.add(
     "torch",
     GpuLibrary(_names, _is_used, _failure, _free_cache, idle_gpu.warnings_for, records.any_from_elsewhere),

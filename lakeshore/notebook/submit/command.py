@@ -325,6 +325,8 @@ def _submit_calls(
         shape = job_refs.map_shape(shape, lambda call: call.id)
     if repeats is not None:
         say([repeats])
+    if capabilities(plane).path is not None:  # other workers are probably on other machines
+        say(hints.held_gpu())
     assign_ids(shell.user_ns, plan, options, shape)
     if options.starts_worker and windows.needs_thread(plane):
         hooks.ensure_thread(plane, options.queue)

@@ -6,6 +6,7 @@ import ast
 import datetime as dt
 import enum
 import numbers
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import PurePath
@@ -14,7 +15,11 @@ from typing import Any
 
 from lakeshore.analysis.scopes import FUNCTIONS, bindings, leaves_unbound, own_nodes
 from lakeshore.analysis.syntax import root_name
+from lakeshore.base.gpus import has_opened_gpu
+from lakeshore.base.text import size
+from lakeshore.metrics.nvidia import fullest_gpu
 from lakeshore.notebook.notes import abridged
+from lakeshore.worker.children.gpu_use import advice_on_sharing
 
 NAMES_SHOWN = 6
 _TRAINS = re.compile(r"(?!train_test_split$)(partial_)?(fit|train|optimize|learn|fine_?tune)(_\w+)?")
@@ -23,6 +28,7 @@ _UNCHANGING = (
     *(dt.date, dt.time, dt.timedelta, ModuleType, type, FunctionType, BuiltinFunctionType),
 )
 _ITEMS_CHECKED = 100
+_mentioned_gpus: set[int] = set()
 
 
 def local_work(statements: Sequence[ast.stmt], job: str, *, counts_scripts: bool = False) -> str | None:
@@ -47,6 +53,18 @@ def local_work(statements: Sequence[ast.stmt], job: str, *, counts_scripts: bool
             "To run the whole cell as one job, use %%lakeshore run or add --cell"
         )
     return None
+
+
+def held_gpu() -> Iterator[str]:
+    """Yield a warning, once, if the kernel holds most of a GPU. A job may silently take less, or the CPU."""
+    own = [os.getpid()]
+    gpu = fullest_gpu(own) if has_opened_gpu(own[0]) else None
+    if gpu is not None and gpu.held_by(own) > gpu.total_bytes / 2 and gpu.number not in _mentioned_gpus:
+        _mentioned_gpus.add(gpu.number)
+        yield (
+            f"this notebook holds {size(gpu.held_by(own))} of the {size(gpu.total_bytes)} of GPU "
+            f"{gpu.number}, and a job can use only the rest. {advice_on_sharing()}"
+        )
 
 
 def assigned_names(bound: Mapping[str, list[ast.AST]]) -> tuple[str, ...]:

@@ -45,6 +45,13 @@ class GpuLibrary(NamedTuple):
 
 GPU_LIBRARIES: Final = Feature[GpuLibrary]("gpus")
 """The libraries that can be asked about their GPUs."""
+SHARING_ADVICE: Final = Feature[str]("gpus")
+"""How to make a library in the notebook's kernel take less GPU memory, as a clause in the imperative."""
+
+
+def advice_on_sharing() -> str:
+    """Return a sentence that says how to free the GPU memory of the notebook's kernel."""
+    return "To free the notebook's GPU memory, " + (", or ".join(SHARING_ADVICE.active()) or "restart it")
 
 
 def failure() -> str | None:

@@ -29,7 +29,10 @@ from lakeshore.worker import os_process
 from lakeshore.worker.children import gpu_use, keeper
 from lakeshore.worker.once import checksums, classes
 from lakeshore.worker.once.classes import Tie
+from lakeshore.worker.running import gpu_memory
 
+_BUSY_SECONDS: Final = 60.0
+"""The default of LAKESHORE_HOLD if other jobs have come, which may need the memory."""
 _WAIT_SECONDS: Final = 0.05
 """A thread that waits for another one's load can be cancelled this often."""
 
@@ -167,9 +170,7 @@ def _kept_for(call: _Call, loader: _Loader, job: Borrower | None) -> _Kept:
     arguments = working_folder(), tuple(sorted(call.kwargs)), *(each.number for each in given)
     kept = _find(call, version, arguments, job)
     if kept is None:
-        if job is not None:
-            _free_outdated(version, _files_named(call))
-        value = _load(call)
+        value = _load(call) if job is None else _load_in_job(call, version)
         version.checksums.add(_checksum(call, call.loader).number)
         contents = classes.contents_of(value)
         own_classes = set(map(type, contents.instances))
@@ -253,9 +254,9 @@ def _suits(kept: _Kept, call: _Call, version: _Version, arguments: Hashable, job
     return True
 
 
-def _free_outdated(version: _Version, files: Mapping[str, FileVersion | None]) -> None:
-    """Free the values of earlier versions of these files, so that a load needs no room for both."""
-    n_values = len(version.values)
+def _load_in_job(call: _Call, version: _Version) -> object:
+    """Free the values of earlier versions of a file first, and other unused ones if the load lacks memory."""
+    files, n_values = _files_named(call), len(version.values)
     version.values = [
         kept
         for kept in version.values
@@ -264,6 +265,13 @@ def _free_outdated(version: _Version, files: Mapping[str, FileVersion | None]) -
     ]
     if len(version.values) < n_values:
         _give_memory_back()
+    try:
+        return _load(call)
+    except Exception as error:
+        if not (isinstance(error, MemoryError) or gpu_memory.is_shortage(error)) or not _free_unused(0.0):
+            raise
+    _give_memory_back()  # the traceback has held a part of the value until now
+    return _load(call)
 
 
 def _load(call: _Call) -> object:
@@ -295,8 +303,13 @@ def _warn_of_changed_files(call: _Call, kept: _Kept) -> None:
 
 def free_after_job() -> bool:
     """Free the values that jobs no longer use, and return whether any values of jobs remain."""
-    _free_unused(keeper.hold_seconds())
+    _free_unused(keeper.hold_seconds(_BUSY_SECONDS))
     return any(holder.is_job and _count(loader) for (holder, _), loader in _loaders.copy().items())
+
+
+def free_idle() -> None:
+    """Free the values that an idle worker has kept for long enough."""
+    _free_unused(keeper.hold_seconds())
 
 
 def free_after_worker(*, may_return: bool) -> None:
@@ -307,14 +320,14 @@ def free_after_worker(*, may_return: bool) -> None:
         return
     if _timer is not None:
         _timer.cancel()
-    _timer = threading.Timer(keeper.hold_seconds(), free_after_job)
+    _timer = threading.Timer(keeper.hold_seconds(), free_idle)
     _timer.name = "lakeshore-once"
     _timer.daemon = True
     _timer.start()
 
 
-def _free_unused(seconds: float) -> None:
-    """Free the values of jobs that no job has used for this long, and those that have been replaced."""
+def _free_unused(seconds: float) -> bool:
+    """Free the values of jobs that are replaced, or unused for this long. Return whether there were any."""
     before = time.monotonic() - seconds
     has_freed = False
     for (holder, _), loader in _loaders.copy().items():
@@ -325,6 +338,7 @@ def _free_unused(seconds: float) -> None:
                 loader.lock.release()
     if has_freed:
         _give_memory_back()
+    return has_freed
 
 
 def _keep_later(loader: _Loader, before: float) -> bool:
@@ -335,7 +349,9 @@ def _keep_later(loader: _Loader, before: float) -> bool:
         ends = [kept.loaded_by.ended_at for kept in version.values if kept.loaded_by is not None]
         last = max(filter(math.isfinite, ends), default=-math.inf)
         version.values = [kept for kept in version.values if before < kept.returned_at >= last]
-    loader.versions = [version for version in loader.versions if version.values]
+    # A version of the calling job may be about to get its value.
+    job = once_hooks.borrower.get()
+    loader.versions = [version for version in loader.versions if version.values or version.scope is job]
     return n_values > _count(loader)
 
 

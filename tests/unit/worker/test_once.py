@@ -316,3 +316,30 @@ def test_a_busy_worker_does_not_accumulate_values(q, isolation):
     jobs = [q.submit(thunk(job_with_model, number)) for number in range(6)]
     with q.worker(isolation=isolation):
         assert max(q.result(job) for job in jobs) == 2
+
+
+def test_other_jobs_displace_a_value_sooner_than_idleness(monkeypatch):
+    load = Loads()
+    with as_job():
+        run.once(load, "a")
+    monkeypatch.setattr(values, "_BUSY_SECONDS", 0.0)
+    values.free_idle()
+    assert load.alive
+    assert not values.free_after_job() and not load.alive
+
+
+@pytest.mark.parametrize("error", [MemoryError(), RuntimeError("CUDA out of memory")])
+def test_a_load_that_lacks_memory_gets_that_of_unused_values(error):
+    class Large(Loads):
+        def __call__(self, name):
+            if self.alive:
+                raise error.with_traceback(None)
+            return super().__call__(name)
+
+    load = Large()
+    for name in "abb":
+        with as_job():
+            run.once(load, name)
+    assert load.calls == ["a", "b"]
+    with as_job(), pytest.raises(type(error)):
+        [run.once(load, name) for name in "bc"]
