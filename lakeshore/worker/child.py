@@ -742,7 +742,7 @@ def _die_with_parent(parent: int) -> None:
     """On Linux, have the kernel kill this process when its parent dies, even if a job holds the GIL."""
     if sys.platform == "linux":
         os_process.c_library().prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    if sys.platform != "win32" and os.getppid() != parent:
+    if os.getppid() != parent:
         os._exit(1)
 
 
@@ -757,9 +757,14 @@ def _take_stdin() -> int:
 
 def main(parent: int, *descriptors: int) -> None:
     """Serve as a spare, and then run jobs until the worker closes the socket. See `Spawned` for the rest."""
-    _die_with_parent(parent)
-    for descriptor in descriptors:
-        os.set_inheritable(descriptor, False)
+    if sys.platform == "win32":
+        from lakeshore.worker.children.windows import inherit
+
+        descriptors = inherit()
+    else:
+        _die_with_parent(parent)
+        for descriptor in descriptors:
+            os.set_inheritable(descriptor, False)
     export_marks()
     os_process.end_by_default()
     os_process.reuse_memory()

@@ -71,7 +71,7 @@ class InlineRunner:
         self._installed.__enter__()
         self._carrying: carrying | None = None
         self._child: ChildRunner | None = None
-        self._has_children = hasattr(os, "fork") and not rules.registry  # which may not be picklable
+        self._has_children = not rules.registry  # which may not be picklable
         self._collector = Collector()
         if not once and hasattr(shell(), "_lakeshore_session"):  # the notebook has the magics
             self._children().expect_jobs()
@@ -126,7 +126,7 @@ class InlineRunner:
                 transport.describe(fn)
         except LakeshoreError:
             return False
-        return hasattr(os, "fork")
+        return True
 
     def _needs_child(self, cfg: JobConfig) -> bool:
         if "process" in cfg or "ranks" in cfg:

@@ -8,7 +8,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from lakeshore.base import posix
 from lakeshore.planes.contract import check_number, check_span, check_whole
 
 if TYPE_CHECKING:
@@ -200,6 +199,4 @@ class WorkerOptions:
             raise ValueError(
                 "jobs_per_process: this option requires process isolation (isolation='process')."
             )
-        if made.isolation == "process":
-            posix.require("a worker with process isolation", THREAD_INSTEAD)
         return made

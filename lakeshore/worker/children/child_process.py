@@ -62,8 +62,6 @@ class ChildProcess:
         Whether it must end because a job was stopped, which is no reason to end the programs of other jobs.
     has_values : bool
         Whether it has kept values of `run.once` after its latest job.
-    has_succeeded : bool
-        Whether its latest job has succeeded.
     hash_seed : str
         The PYTHONHASHSEED with which it was started.
     """
@@ -74,7 +72,7 @@ class ChildProcess:
         self.n_jobs = 0
         self.is_usable = True
         self.ends_for_stop = False
-        self.has_values = self.has_succeeded = False
+        self.has_values = False
         self.hash_seed = spawned.hash_seed
         self.stacks = spawned.stacks
         self._inbox = pipe.Inbox(self._socket)
@@ -375,6 +373,6 @@ class ChildProcess:
             if descriptor in self._outputs:  # another process has the pipe
                 threading.Thread(target=_discard_all, args=[os.dup(descriptor)], daemon=True).start()
         if sys.platform == "win32":
-            self._process.keeps_programs = self.has_succeeded
+            self._process.keeps_programs = leaves_programs
         self._spawned.close()
         return self._process.returncode

@@ -146,7 +146,6 @@ class Conversation:
         child.has_values = False
         lost: ClaimLost | None = None
         outcome: Outcome | None = None
-        child.has_succeeded = False
         while outcome is None:
             messages = child.listen(self._print)
             if messages is None:
@@ -172,7 +171,6 @@ class Conversation:
                 self._cancel.stop("lost")
         if lost is not None:
             raise lost
-        child.has_succeeded = isinstance(outcome, Done)
         return outcome
 
     def holdings(self) -> Holdings | None:

@@ -54,6 +54,7 @@ To stop a job, the worker writes the job's number to the life line and sends SIG
 stop, the worker kills the child. `lakeshore.worker.programs` ends the programs that the job has started. For
 any other SIGTERM, see `lakeshore.worker.sigterm_effects`. An interrupt is a plain SIGINT, after which only
 the child of cells is kept, like a kernel. Any other may have half imported a module.
+`lakeshore.worker.children.windows` stands in for the signals and the process group on Windows.
 """
 
 from __future__ import annotations
@@ -160,7 +161,6 @@ class ChildRunner:
         is_inline: bool = False,
         environment: Mapping[str, str] | None = None,
     ) -> None:
-        posix.require("running a job in its own process")
         self._plane, self._rules, self._flusher, self._tee = plane, rules, flusher, tee
         self._keeper = keeper
         self._start_process = spawn
@@ -348,6 +348,7 @@ class ChildRunner:
 
     def _run_cell(self, job: RunningJob, cfg: JobConfig) -> Outcome:
         """Run a cell in a process that runs the cells of one kernel and nothing else, and keep it."""
+        posix.require("running a cell of %%lakeshore run")
         child = self._cell_child(cfg)
         is_kept = child.n_jobs > 0
         is_outdated = False
@@ -385,6 +386,7 @@ class ChildRunner:
 
     def _run_ranks(self, job: RunningJob, n_ranks: int) -> Outcome:
         """Run a function in new processes. The child of other jobs gives up its memory."""
+        posix.require("running a job on several ranks")
         from lakeshore.worker.ranks import environment, gpus  # few jobs have ranks
         from lakeshore.worker.ranks.group import RankGroup
 

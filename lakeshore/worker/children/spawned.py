@@ -19,8 +19,12 @@ from typing import Any, Final
 from lakeshore import settings
 from lakeshore.base import own_copy
 from lakeshore.base.own_programs import with_own_programs
+from lakeshore.worker.children import polling
 from lakeshore.worker.cores import thread_limits
 from lakeshore.worker.reporting.stack_probes import StackPipes
+
+if sys.platform == "win32":
+    from lakeshore.worker.children import windows
 
 _SOCKET_BYTES: Final = 4 * 1024 * 1024
 _START: Final = (
@@ -32,8 +36,13 @@ _SAME_HASHES: Final = {"PYTHONHASHSEED": "0"}
 """With this, a cell that resumes in another process finds its sets of strings in the same order."""
 
 
-def _spawn(descriptors: Sequence[int], environment: dict[str, str]) -> subprocess.Popen[bytes]:
+def _spawn(
+    descriptors: Sequence[int], environment: dict[str, str], alive: io.FileIO
+) -> subprocess.Popen[bytes]:
     import_path = [*own_copy.import_path(), *sys.path]  # after an upgrade, the child still has our code
+    if sys.platform == "win32":
+        arguments = ["-c", _START, str(os.getpid()), json.dumps(import_path)]
+        return windows.Process(arguments, environment, descriptors, alive)
     numbers = " ".join(map(str, (os.getpid(), *descriptors)))
     return subprocess.Popen(  # noqa: S603 - our own interpreter and module
         [sys.executable, "-c", _START, numbers, json.dumps(import_path)],
@@ -83,19 +92,19 @@ class Spawned:
         ours = settings.without_token() if environment is None and fork is None else environment or {}
         ours = {**_SAME_HASHES, **ours, **thread_limits(concurrency), **(variables or {})}
         self.hash_seed = ours["PYTHONHASHSEED"] = ours["PYTHONHASHSEED"] if hash_seed is None else hash_seed
-        self.socket, theirs = socket.socketpair()
+        self.socket, theirs = windows.socket_pair() if sys.platform == "win32" else socket.socketpair()
         # Only this end has a large buffer: jobs may be large, but the child's frames must not pile up.
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
         self.grants: tuple[int, ...] = os.pipe()
-        os.set_blocking(self.grants[0], False)  # for both processes
-        hang_up, alive = os.pipe()  # it carries no data, and the child exits when it is closed
+        polling.unblock(self.grants[0])  # for both processes
+        hang_up, alive = os.pipe()  # the child exits when it is closed. Only Windows writes to it
         self._alive = io.FileIO(alive, "w")
         self.stacks = StackPipes()
         descriptors = (theirs.fileno(), self.grants[0], hang_up, *self.stacks.theirs)
         with theirs, io.FileIO(hang_up):
             try:
                 self.process: subprocess.Popen[bytes] = (
-                    fork(descriptors) if fork else _spawn(descriptors, ours)
+                    fork(descriptors) if fork else _spawn(descriptors, ours, self._alive)
                 )
             except BaseException:
                 self.close_lines()

@@ -18,7 +18,7 @@ import struct
 import subprocess
 import sys
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -46,6 +46,8 @@ class Process(subprocess.Popen[bytes]):
 
     Parameters
     ----------
+    descriptors : sequence of int
+        Those of the socket and the pipes. The caller closes them.
     signals : file
         The worker's end of the pipe that the child passes to `raise_signals`.
 
@@ -59,10 +61,9 @@ class Process(subprocess.Popen[bytes]):
 
     def __init__(
         self,
-        arguments: Sequence[str],
-        environment: Mapping[str, str],
-        line: socket.socket,
-        pipes: Sequence[int],
+        arguments: list[str],
+        environment: dict[str, str],
+        descriptors: Sequence[int],
         signals: io.FileIO,
     ) -> None:
         self._signals = signals
@@ -83,11 +84,12 @@ class Process(subprocess.Popen[bytes]):
         self._set_limits(_BREAKAWAY_OK | _KILL_ON_JOB_CLOSE)
         _kernel.AssignProcessToJobObject(self._job, ctypes.c_void_p(self._handle))
         own, same = _winapi.GetCurrentProcess(), _winapi.DUPLICATE_SAME_ACCESS
-        handles = map(msvcrt.get_osfhandle, pipes)
+        handles = map(msvcrt.get_osfhandle, descriptors[1:])
         copies = [_winapi.DuplicateHandle(own, each, self._handle, 0, False, same) for each in handles]
+        line = socket.fromfd(descriptors[0], socket.AF_INET, socket.SOCK_STREAM)
         assert self.stdin is not None
         os.write(self.stdin.fileno(), json.dumps([line.share(self.pid).hex(), *copies]).encode())
-        threading.Thread(target=self._hang_up, args=[line.dup()], name="lakeshore-line", daemon=True).start()
+        threading.Thread(target=self._hang_up, args=[line], name="lakeshore-line", daemon=True).start()
 
     def _hang_up(self, line: socket.socket) -> None:
         """Close the child's socket after its exit. Windows would reset it, which loses its last messages."""
@@ -133,11 +135,12 @@ def _output_pipe() -> list[io.FileIO]:
     ]
 
 
-def inherit() -> list[int]:
-    """In the child, return the numbers of the socket and the pipes that were passed to `Process`."""
+def inherit() -> tuple[int, ...]:
+    """In the child, return the descriptors that were passed to `Process`."""
     shared, *handles = json.loads(os.read(0, _PIPE_BYTES))
     line = socket.fromshare(bytes.fromhex(shared))
-    return [line.detach(), *(msvcrt.open_osfhandle(each, os.O_NOINHERIT) for each in handles)]
+    line.set_inheritable(False)
+    return line.detach(), *(msvcrt.open_osfhandle(each, os.O_NOINHERIT) for each in handles)
 
 
 def raise_signals(pipe: int) -> None:

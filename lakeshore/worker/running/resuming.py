@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 from typing import Any
 
@@ -43,7 +44,7 @@ def _obstacle_of(state: RunState) -> str | None:
             "this job takes no snapshots, because they are pickles, which its worker does not load. Start "
             "the worker with --allow-pickled"
         )
-    if not state.rules.is_child:
+    if not state.rules.is_child or sys.platform == "win32":
         return (
             "this job takes no snapshots, because its worker runs on Windows, or has registered functions "
             "that cannot be sent to a child process"
