@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import mmap
 import re
 import socket
 import struct
@@ -81,7 +82,8 @@ class Inbox:
     def __init__(self, sock: socket.socket, *, views: bool = False) -> None:
         self._socket, self._views = sock, views
         self._buffer = bytearray()
-        self._chunk = memoryview(bytearray(_CHUNK))  # `recv` would map and unmap this much for each message
+        # `recv` would map and unmap this much for each message. Only the used pages cost anything.
+        self._chunk = memoryview(mmap.mmap(-1, _CHUNK, access=mmap.ACCESS_COPY))
         self._large: memoryview | None = None
         self._filled = 0
         self._messages: list[list[Any]] = []

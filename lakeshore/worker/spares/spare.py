@@ -13,9 +13,21 @@ from collections import deque
 from pathlib import Path
 from typing import Any
 
+from lakeshore.functions.project.in_process import foreign
+from lakeshore.planes.place import machine_id
 from lakeshore.worker.children import pipe
 from lakeshore.worker.options import Rules
 from lakeshore.worker.spares import imports, plan
+
+
+def _do_common_work() -> None:
+    """Fill the caches that each fork would otherwise fill, which takes longer than a short job."""
+    from lakeshore.tracking import accesses
+    from lakeshore.worker.reporting import stack_samples  # noqa: F401
+
+    with contextlib.suppress(Exception):  # each job then meets the error itself
+        machine_id()
+        accesses.compile_patterns()
 
 
 class Spare:
@@ -62,6 +74,7 @@ class Spare:
             from lakeshore.worker.spares.forks import Forks  # only Linux has what it needs
 
             self._forks = Forks()
+            _do_common_work()
         conditions, libraries, modules = plan.unpacked(packed)
         rules = Rules(root=Path(), is_automatic=is_automatic, worker=worker)
         steps = plan.by_library(modules, [plan.OURS, *libraries])
@@ -76,6 +89,7 @@ class Spare:
             os._exit(1)
         sys.stdout.flush()  # the notebook has shown that output, and no job must repeat it
         sys.stderr.flush()
+        foreign.record()
         gc.freeze()  # otherwise each job's collections would examine these objects, and copy their pages
         if library != plan.OURS:
             pipe.send(self._socket, ["imported", library])
