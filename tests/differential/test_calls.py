@@ -1,4 +1,4 @@
-"""Generated projects, edits and calls: a thread and a process both give the result of a direct call.
+"""Generated projects, edits and calls: the API on a thread, and the magic, give a direct call's result.
 
 All jobs of a case wait until its last edit, so each must bring the code and the state of its submission.
 """
@@ -13,6 +13,7 @@ from support.submitting import Submitter
 N_CASES = 60 if LONG else 6
 N_MODULES = 4
 N_CALLS = 3
+WAYS = ("api", "magic")
 MODULE = """
 {set_up}
 {top_import}
@@ -76,7 +77,7 @@ class Project:
 @pytest.fixture(scope="module")
 def nb(tmp_path_factory):
     with contextlib.closing(Submitter(tmp_path_factory.mktemp("generated"), "both")) as submitter:
-        submitter.ok("%lakeshore worker start thread", "%lakeshore worker start process --process")
+        submitter.ok("%lakeshore worker start api", "%lakeshore worker start magic")
         yield submitter
 
 
@@ -90,14 +91,16 @@ def test_a_thread_and_a_process_agree_with_a_direct_call(nb, seed):
         nb.write(project.edit(name))
     expected = {}
     with contextlib.ExitStack() as gates:
-        for nb.queue in ("thread", "process"):
+        for way in WAYS:
+            nb.worker = nb.queue = way
             gates.enter_context(nb.busy())
         for n in range(N_CALLS):
             cell, call = project.call()
             nb.ok("importlib.invalidate_caches()", cell)
-            for nb.queue in ("thread", "process"):
+            for way in WAYS:
+                nb.worker = nb.queue = way
                 nb.submit(call, f"{nb.queue}{n}")
-            expected[f"thread{n}"] = expected[f"process{n}"] = nb.kernel.value(call)
+            expected[f"api{n}"] = expected[f"magic{n}"] = nb.kernel.value(call)
             edited, changed = rng.choices(project.names, k=2)
             nb.write(project.edit(edited))
             if rng.random() < 0.5:

@@ -66,7 +66,7 @@ def test_pytorch_has_the_same_threads_and_flags(k):
 def test_bokeh_draws_in_the_notebook_from_another_process(k):
     pytest.importorskip("bokeh")
     k.ok("from bokeh.plotting import figure, output_notebook, show\noutput_notebook()")
-    k.ok("def draw():\n    show(figure())", "%lakeshore worker start charts --process")
+    k.ok("def draw():\n    show(figure())", "%lakeshore worker start charts")
     seen = k.run("%%lakeshore submit charts --wait\njob = draw()")
     assert (
         sum("application/vnd.bokehjs_exec.v0+json" in shown.get("data", ()) for _, shown in seen.outputs) == 1

@@ -78,7 +78,7 @@ def k(kernel):
     return kernel
 
 
-def test_submit_runs_on_the_thread_worker_with_a_live_panel(k):
+def test_submit_runs_on_the_kernels_worker_with_a_live_panel(k):
     k.ok("%lakeshore worker start gpu")
     k.send(SUBMITTED, allow_stdin=True)
     # The job cannot finish yet, so a widget message with its last output comes from the live panel.

@@ -16,7 +16,7 @@ def ask():
 """
 
 
-@pytest.fixture(scope="module", params=["thread", "automatic"])
+@pytest.fixture(scope="module", params=["api", "automatic"])
 def nb(request, tmp_path_factory):
     for name in ("torch", "gymnasium", "absl", "gin", "hydra", "loguru"):
         if importlib.util.find_spec(name) is None:
@@ -34,7 +34,7 @@ def test_jobs_give_the_result_of_a_direct_call(nb, name):
 def test_a_configuration_has_the_classes_of_the_call_or_the_job_says_so(nb, tmp_path, name):
     situation = WITH_OWN_CLASSES[name]
     with contextlib.closing(Submitter(tmp_path, nb.worker)) as own:
-        if own.worker == "thread" and not situation.files:
+        if own.worker == "api" and not situation.files:
             own.enter({}, situation.cell)
             own.call(situation.call)
             assert "--process" in own.log()
@@ -48,7 +48,7 @@ def test_a_job_does_not_get_the_gin_constants_of_an_earlier_job(nb):
     assert nb.call("size()") == 1
     nb.ok(define.format("list(range(100_000))"))
     nb.submit("size()")
-    if nb.worker == "thread":
+    if nb.worker == "api":
         assert nb.result() == 100_000
     else:
         assert nb.kernel.run("%lakeshore result job --timeout 60").error == "InvocationFailed"
@@ -70,7 +70,7 @@ def test_a_queued_job_has_the_bindings_of_its_submission_or_says_so(nb):
             nb.ok(f"gin.bind_parameter('step.rate', {n})")
             nb.submit("swept.step()", f"job{n}")
     assert nb.result("job2") == (2, None)
-    if nb.worker == "thread":
+    if nb.worker == "api":
         assert "the gin configuration" in nb.log("job1") and "--process" in nb.log("job1")
     else:
         assert nb.result("job1") == (1, None)
@@ -91,7 +91,7 @@ def test_a_queued_job_has_the_bindings_of_its_submission_or_says_so(nb):
 def test_a_credential_is_neither_stored_nor_replaced_by_the_default(nb, source, cell, subject):
     nb.enter({"secret.py": source, "key.txt": KEY}, "import gin, secret\nkey = open('key.txt').read()", cell)
     nb.ok("def dashes():\n    return secret.ask()[1].count('-')")
-    if nb.worker == "thread":
+    if nb.worker == "api":
         assert nb.call("dashes()") == 2
     else:
         nb.submit("dashes()")

@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 
 from support.stored_texts import assert_not_stored
-from support.submitting import Submitter
+from support.submitting import Submitter, through_api
 
 KEY = "sk-inherited-0123456789abcdef"
 """The kernel has this key in its environment."""
@@ -379,14 +379,18 @@ HEADERS = {
 }
 
 
-def assert_same_everywhere(notebook, project, ways=("run", "thread", "process")):
+def assert_same_everywhere(notebook, project, ways=("run", "thread", "api")):
     """Make a project's call plainly and in each of the `ways`, each time in a new directory."""
     notebook.enter(project.files, project.set_up)
     expected = notebook.ok(f"repr({project.call})")
     found = {}
     for way in ways:
         notebook.enter(project.files, project.set_up)
-        seen = notebook.kernel.run(f"{HEADERS[way]}\n{'value' if way == 'run' else 'job'} = {project.call}")
+        if way == "api":  # on the kernel's thread
+            cell = f"value = q.result({through_api(project.call, 'q')}, timeout=60)"
+        else:
+            cell = f"{HEADERS[way]}\n{'value' if way == 'run' else 'job'} = {project.call}"
+        seen = notebook.kernel.run(cell)
         if seen.status == "ok":
             found[way] = notebook.ok("repr(value)")
         else:

@@ -1,5 +1,6 @@
 """A notebook that submits calls to one kind of worker, and that moves from one project to the next."""
 
+import ast
 import contextlib
 import itertools
 import subprocess
@@ -25,7 +26,21 @@ def wait_for(file):
     while not os.path.exists(file):
         time.sleep(0.01)
 """
-WORKERS = {"thread": "", "process": "--process", "detached": "--detach"}
+WORKERS = {"thread": "", "api": "", "process": "--process", "detached": "--detach"}
+"""With "api", calls go through `SyncQueue.submit`, so they run on the worker's thread in the kernel."""
+
+
+def through_api(calls, queue):
+    """Return an expression that submits a call, or each call in a list, without the magic."""
+
+    class Submitting(ast.NodeTransformer):
+        def visit_Call(self, node):
+            described = ast.unparse(ast.Call(ast.Name("thunk"), [node.func, *node.args], node.keywords))
+            return (
+                ast.parse(f"SyncQueue({queue!r}).submit({described}.with_options(retries=0))").body[0].value
+            )
+
+    return ast.unparse(Submitting().visit(ast.parse(calls)))
 
 
 class Submitter:
@@ -56,9 +71,10 @@ class Submitter:
 
     def submit(self, call, name="job", flags="-q"):
         """Submit a call, and return what the cell has shown."""
-        seen = self.kernel.run(
-            f"%%lakeshore submit {self.queue} --retries 0 -o {name} {flags}\n{name} = {call}"
-        )
+        cell = f"%%lakeshore submit {self.queue} --retries 0 -o {name} {flags}\n{name} = {call}"
+        if self.worker == "api":
+            cell = f"{name} = {through_api(call, self.queue)}"
+        seen = self.kernel.run(cell)
         assert seen.status == "ok", seen.text
         return seen.text
 
