@@ -25,7 +25,7 @@ THREAD_INSTEAD: Final = (
 
 
 class DefaultRetries(int):
-    """A number of retries that no user has asked for. See `lakeshore.worker.outcome.retries_of_worker`."""
+    """A number of retries that no user has asked for. A job of the magic gets them only after a crash."""
 
 
 RETRIES: Final = DefaultRetries(1)

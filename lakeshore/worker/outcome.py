@@ -21,7 +21,6 @@ from lakeshore.errors import InputRefused, LakeshoreError, NotImportable, Unpack
 from lakeshore.metrics.memory import MemoryKills, memory_limit
 from lakeshore.planes.contract import POISON_LOSSES, Claimed, Ending, Plane
 from lakeshore.wire.envelope import NewerFormat
-from lakeshore.worker.options import DefaultRetries
 from lakeshore.worker.reporting import checkpoints
 
 if TYPE_CHECKING:
@@ -410,20 +409,6 @@ def _summary(attempts: int, losses: int, error: str | None) -> str:
         return f"attempt {attempts} failed: {line}"
     # The row does not record which attempt the error belongs to.
     return f"the worker died in {losses} of {attempts} attempts; the last error was: {line}"
-
-
-def retries_of_worker(retries: int, cfg: JobConfig, outcome: Outcome) -> int:
-    """Return how many of a worker's `retries` apply to a job that has no such option of its own.
-
-    Code from a notebook is seldom safe to repeat: it may take its half-written file for a finished one, and
-    succeed. It therefore gets the default retry only after a crash, which ``--resume`` relies on.
-    """
-    has_died = isinstance(outcome, Failed) and outcome.type == PROCESS_DIED
-    if isinstance(outcome, Done) or has_died or not isinstance(retries, DefaultRetries):
-        return retries
-    # Unlike `is_submitted_call`, this includes a submitted cell with magics, which has the form of `run`.
-    origin = cfg.get("origin")
-    return 0 if type(origin) is dict and "cell" in origin else retries
 
 
 def ending(

@@ -31,7 +31,7 @@ from lakeshore.worker.batching import Batching
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob, is_permanent, retry_while_unavailable
 from lakeshore.worker.inventory import InventoryReport
-from lakeshore.worker.options import Event, WorkerOptions
+from lakeshore.worker.options import DefaultRetries, Event, WorkerOptions
 from lakeshore.worker.outcome import (
     NO_OPTIONS,
     PROCESS_DIED,
@@ -44,7 +44,6 @@ from lakeshore.worker.outcome import (
     ending,
     failed,
     read_job,
-    retries_of_worker,
 )
 from lakeshore.worker.reporting import beginnings, positions
 from lakeshore.worker.reporting.journals import Flusher, write_result
@@ -336,7 +335,7 @@ class Slot:
         is_interrupted = self.running is not None and self.running.interrupted_at is not None
         if is_interrupted:  # the plane cancels the job unless it has succeeded
             job_options = replace(job_options, retries=0)
-        retries = retries_of_worker(options.retries, cfg, outcome)
+        retries = _retries_of_worker(options.retries, cfg, outcome)
         end = ending(outcome, claimed, job_options, retries=retries, backoff=options.backoff, losses=losses)
         end = minimal.feasible(shared.plane, end)
         if end.verb == "nack" and not isinstance(outcome, Done) and outcome.post_mortem is not None:
@@ -558,6 +557,20 @@ class Slot:
         except DispatchError:
             return False
         return row is not None and row["state"] == State.CANCELLED
+
+
+def _retries_of_worker(retries: int, cfg: JobConfig, outcome: Outcome) -> int:
+    """Return how many of a worker's `retries` apply to a job that has no such option of its own.
+
+    Code from a notebook is seldom safe to repeat: it may take its half-written file for a finished one, and
+    succeed. It therefore gets the default retry only after a crash, which ``--resume`` relies on.
+    """
+    has_died = isinstance(outcome, Failed) and outcome.type == PROCESS_DIED
+    if isinstance(outcome, Done) or has_died or not isinstance(retries, DefaultRetries):
+        return retries
+    # Unlike `is_submitted_call`, this includes a submitted cell with magics, which has the form of `run`.
+    origin = cfg.get("origin")
+    return 0 if type(origin) is dict and "cell" in origin else retries
 
 
 def _at_time_limit(job: RunningJob, outcome: Outcome) -> Outcome:
