@@ -372,8 +372,8 @@ class RunContext:
 
         Later jobs of the same owner get the same object, if the function's code, the globals that it reads,
         the arguments and the working directory are the same. An edited function first frees its earlier
-        values. A worker frees all values after a minute without a job. Outside a job, the values stay until
-        the process exits. An error is not kept.
+        values. A worker frees a value that no job has used for ``LAKESHORE_HOLD``, or once a job has loaded
+        another with the same function without using it. Outside a job, values stay. An error is not kept.
 
         Parameters
         ----------

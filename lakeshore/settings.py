@@ -99,7 +99,7 @@ DESCRIPTIONS: Final = {
     ),
     _NOTIFY: "On a worker: the webhook URL or the command that receives notifications.",
     "LAKESHORE_KEEP": "On a worker: how long to keep finished jobs, such as `30d`. By default, all are kept.",
-    HOLD: "On a worker: how long to keep the objects of an idle notebook, such as `30m`.",
+    HOLD: "On a worker: how long to keep `run.once` values and an idle notebook's objects, such as `30m`.",
     "LAKESHORE_PRELOAD": (
         "On a worker: set to `0` to keep an idle process from "
         "[importing libraries ahead](worker.md#importing-libraries-ahead)."

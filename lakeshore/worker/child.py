@@ -640,6 +640,8 @@ class ChildMain:
         self._state.put_back()
         if "process" not in job.cfg:  # the objects of a cell are kept for the next
             self._collector.after_job(time.process_time() - began, has_copies=has_copies(job))
+            if not self._messages:  # a short job that was sent ahead would only fill them again
+                gpu_use.free_caches()
 
     def _folder_of(self, job: wire.Envelope, owner: str | None) -> str | None:
         """Return the directory in which a job must run, or None if the worker's own will do."""

@@ -10,7 +10,6 @@ import contextlib
 import gc
 import mmap
 import os
-import sys
 import time
 from typing import Final
 
@@ -18,8 +17,6 @@ from lakeshore.base import posix
 from lakeshore.base.gpus import has_opened_gpu
 from lakeshore.worker.children import gpu_use
 
-KEPT_VALUES: Final = "lakeshore.worker.once.values"
-"""The module with the values of `run.once`, which only their first use imports."""
 _SMALL_SECONDS: Final = 0.005
 """A shorter job cannot have filled much memory."""
 _GROWTH_BYTES: Final = 16 * 1024 * 1024
@@ -49,8 +46,6 @@ class Collector:
     def after_job(self, seconds: float, *, has_copies: bool) -> None:
         """Collect after a job that has taken so long. The caller must hold none of the job's objects."""
         self._job_seconds += seconds
-        if values := sys.modules.get(KEPT_VALUES):
-            values.free_after_job()
         is_small = seconds < _SMALL_SECONDS
         if has_copies:
             gc.collect(0 if is_small else 1)

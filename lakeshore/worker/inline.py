@@ -93,6 +93,8 @@ class InlineRunner:
         outcome = self._run_here(job, envelope)
         if asks_for_process(outcome):
             return in_new_process(job, lambda: self._run_in_child(job, envelope))
+        if _KEPT_VALUES in sys.modules:
+            sys.modules[_KEPT_VALUES].free_after_job()
         self._collector.after_job(time.monotonic() - began, has_copies=has_copies(envelope))
         return outcome
 
@@ -155,7 +157,7 @@ class InlineRunner:
         """While no job is running, stop passing the run context to new threads, and free unused memory."""
         self._stop_carrying()
         if _KEPT_VALUES in sys.modules:
-            sys.modules[_KEPT_VALUES].free_idle()
+            sys.modules[_KEPT_VALUES].free_after_job()
         if self._child is not None:
             self._child.warm_up()
 

@@ -32,9 +32,9 @@ def kernel(tmp_path):
         yield kernel
 
 
-def failure_of(kernel, call):
+def failure_of(kernel, call, flags=""):
     """Return the job's row, and what its cell has shown."""
-    seen = kernel.run(f"%%lakeshore submit gpu --wait --text\njob = {call}")
+    seen = kernel.run(f"%%lakeshore submit gpu --wait --text {flags}\njob = {call}")
     assert seen.error == "InvocationFailed", seen.text
     row = "lakeshore.SyncQueue('gpu').plane.get(job)"
     return kernel.value(f"{row}['error']"), kernel.value(f"{row}['traceback']"), seen.text
@@ -68,6 +68,12 @@ def test_a_job_without_room_for_a_context_names_the_notebook_and_its_library(ker
     error, _, shown = failure_of(kernel, "descend()")
     assert "the job held 0 B, the notebook 75.0 GiB" in error and "PREALLOCATE=false" in error
     assert re.search("this notebook holds 75.0 GiB.*PREALLOCATE=false", shown)
+
+
+def test_a_rank_says_the_same(kernel):
+    pytest.importorskip("torch")
+    error, _, _ = failure_of(kernel, "train(9, 70)", "--ranks 1")
+    assert error.startswith("OutOfGpuMemory: [rank 0] of the 80.0 GiB of GPU 0, the job held 10.0 GiB")
 
 
 def test_a_cell_of_run_raises_the_original_error_and_says_the_same(kernel):

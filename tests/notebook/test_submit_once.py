@@ -182,3 +182,17 @@ def meet(n):
         assert nb.call("[meet(0), meet(1)]") == [True, True]
         assert nb.call("[score('a', x) for x in range(6)]") == [("a", 2 * x, 1, True) for x in range(6)]
         assert loads(nb) == ["a", "a"]
+
+
+def test_a_busy_worker_frees_the_value_of_each_earlier_checkpoint(nb):
+    cell = """
+import gc
+from lakeshore import run
+class Weights(set):
+    pass
+def evaluate(number):
+    run.once(Weights, [number])
+    return sum(type(each).__name__ == "Weights" for each in gc.get_objects())
+"""
+    nb.enter({}, cell)
+    assert nb.call("[evaluate(number) for number in range(5)]") == [1, 2, 2, 2, 2]

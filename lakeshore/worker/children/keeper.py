@@ -40,13 +40,13 @@ _PLANE_SECONDS: Final = 3.0
 _log = logging.getLogger("lakeshore.worker")
 
 
-def hold_seconds(default: float = HOLD_SECONDS) -> float:
+def hold_seconds() -> float:
     """Return how long a worker keeps objects that no job uses."""
     try:
         hold = settings.read().hold
     except ValueError:  # a job has left an invalid setting in this process
         hold = None
-    return default if hold is None else hold
+    return HOLD_SECONDS if hold is None else hold
 
 
 def deletions_topic(job: str) -> str:

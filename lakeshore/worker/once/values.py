@@ -31,8 +31,6 @@ from lakeshore.worker.once import checksums, classes
 from lakeshore.worker.once.classes import Tie
 from lakeshore.worker.running import gpu_memory
 
-_BUSY_SECONDS: Final = 60.0
-"""The default of LAKESHORE_HOLD if other jobs have come, which may need the memory."""
 _WAIT_SECONDS: Final = 0.05
 """A thread that waits for another one's load can be cancelled this often."""
 
@@ -303,13 +301,8 @@ def _warn_of_changed_files(call: _Call, kept: _Kept) -> None:
 
 def free_after_job() -> bool:
     """Free the values that jobs no longer use, and return whether any values of jobs remain."""
-    _free_unused(keeper.hold_seconds(_BUSY_SECONDS))
-    return any(holder.is_job and _count(loader) for (holder, _), loader in _loaders.copy().items())
-
-
-def free_idle() -> None:
-    """Free the values that an idle worker has kept for long enough."""
     _free_unused(keeper.hold_seconds())
+    return any(holder.is_job and _count(loader) for (holder, _), loader in _loaders.copy().items())
 
 
 def free_after_worker(*, may_return: bool) -> None:
@@ -320,7 +313,7 @@ def free_after_worker(*, may_return: bool) -> None:
         return
     if _timer is not None:
         _timer.cancel()
-    _timer = threading.Timer(keeper.hold_seconds(), free_idle)
+    _timer = threading.Timer(keeper.hold_seconds(), free_after_job)
     _timer.name = "lakeshore-once"
     _timer.daemon = True
     _timer.start()

@@ -318,16 +318,6 @@ def test_a_busy_worker_does_not_accumulate_values(q, isolation):
         assert max(q.result(job) for job in jobs) == 2
 
 
-def test_other_jobs_displace_a_value_sooner_than_idleness(monkeypatch):
-    load = Loads()
-    with as_job():
-        run.once(load, "a")
-    monkeypatch.setattr(values, "_BUSY_SECONDS", 0.0)
-    values.free_idle()
-    assert load.alive
-    assert not values.free_after_job() and not load.alive
-
-
 @pytest.mark.parametrize("error", [MemoryError(), RuntimeError("CUDA out of memory")])
 def test_a_load_that_lacks_memory_gets_that_of_unused_values(error):
     class Large(Loads):
