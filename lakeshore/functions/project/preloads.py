@@ -50,14 +50,17 @@ def of_call(needs: Needs | None) -> tuple[str, ...]:
 def required_by(needs: Needs | None, libraries: Iterable[str]) -> list[str]:
     """Return those of a call's `libraries` that even a new process must import before the call.
 
-    Their import draws random numbers. If it came after the call's seed, the call would get other numbers than
-    in the notebook, in a prepared process, or as the second job of a process.
+    Their import may draw random numbers. If it came after the call's seed, the call would get other numbers
+    than in the notebook or in a spare.
     """
-    drawing = list(filter(hooks.draws_numbers, libraries))
-    if needs is None or not drawing:
+    if needs is None or not libraries:
         return []
-    sources = (module.source for module in needs.bundle.modules.values())
-    return drawing if needs.may_seed or any(map(_source_seeds, sources)) else []
+    modules = needs.bundle.modules
+    if not needs.may_seed and not any(_source_seeds(module.source) for module in modules.values()):
+        return []
+    imports = needs.imports.union(*(modules[name].imports(name) for name in needs.bundle.needed))
+    imported = set(map(package_of, imports))
+    return [name for name in libraries if name in imported or hooks.draws_numbers(name)]
 
 
 @functools.lru_cache(maxsize=4096)

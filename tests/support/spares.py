@@ -1,4 +1,4 @@
-"""A notebook whose worker has a new child for each job, and a stand-in for a large library."""
+"""A notebook with a worker of its own, and a stand-in for a large library."""
 
 import json
 import os
@@ -14,17 +14,17 @@ from support.waiting import wait_until
 LIBRARY = """
 import json, os, sys, time
 MODE = os.environ.get("MODE")
-FOLDER = os.getcwd()
+PID, FOLDER = os.getpid(), os.getcwd()
 os.environ["SET_BY_IMPORT"] = "1"
 with open({log!r}, "a") as log:
     print(json.dumps([os.getpid(), MODE, FOLDER]), file=log)
 if "ipykernel" not in sys.modules and os.path.exists({extra!r}):
     exec(open({extra!r}).read())
 """
-"""It gets the name xarray, since only known libraries are preloaded. In a worker, it also runs `extra`."""
+"""It gets the name xarray. In a worker, it also runs `extra`."""
 
 
-class PreloadingSubmitter(Submitter):
+class SparesSubmitter(Submitter):
     def __init__(self, root, **env):
         super().__init__(root, "served here", **env)
         self.imports = root / "imports.log"
@@ -34,7 +34,7 @@ class PreloadingSubmitter(Submitter):
         self.install("xarray/__init__.py", LIBRARY.format(log=str(self.imports), extra=str(self.extra)))
         self.install("xarray-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: xarray\nVersion: 1\n")
         self.install("xarray-1.dist-info/RECORD", "xarray/__init__.py,,\n")
-        command = [self.editable.python, "-m", "lakeshore.daemon", "--queue=q", "--jobs-per-process=1"]
+        command = [self.editable.python, "-m", "lakeshore.daemon", "--queue=q"]
         variables = {**os.environ, **env, "LAKESHORE_HOME": str(root / "home")}
         self.daemon = subprocess.Popen(command, cwd=root, env=variables, stderr=subprocess.DEVNULL)
         self.ok(
@@ -47,13 +47,13 @@ class PreloadingSubmitter(Submitter):
         write(self.packages / name, text)
 
     def importers(self):
-        """Return the id, the MODE and the directory of each child that has begun to import the library."""
+        """Return the id, the MODE and the directory of each process that has begun to import the library."""
         rows = [json.loads(line) for line in self.imports.read_text().splitlines()]
         kernel = self.kernel.value("__import__('os').getpid()")
         return [row for row in rows if row[0] != kernel]
 
     def prepared(self, mode=None):
-        """Wait until an idle child has imported the library for the present project, and return its id."""
+        """Wait until a spare has imported the library for the present project, and return its id."""
 
         def found():
             wanted = [mode, str(self.folder)]

@@ -1,11 +1,13 @@
-"""An idle worker imports the notebook's libraries ahead, unless a job could notice that."""
+"""A spare imports the notebook's libraries ahead unless a job could notice that, and forks if that is safe."""
 
 import contextlib
+import os
+import signal
 import sys
 
 import pytest
 from support.call_situations import SITUATIONS
-from support.preloading import PreloadingSubmitter
+from support.spares import SparesSubmitter
 from support.processes import alive
 from support.submitting import Submitter
 from support.waiting import wait_until
@@ -15,12 +17,13 @@ pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="it needs child 
 LOOK = """
 import xarray
 def look():
-    return os.getpid(), xarray.MODE, xarray.FOLDER, os.environ.get("SET_BY_IMPORT")
+    return xarray.PID, xarray.MODE, xarray.FOLDER, os.environ.get("SET_BY_IMPORT")
 """
 SETS_MODE = "import os\nos.environ['MODE'] = 'own'\nimport xarray\n"
 MUST_BE_FIRST = (
     "import sys\nif 'xarray' in sys.modules and 'ipykernel' not in sys.modules: raise ImportError\n"
 )
+FORKS = sys.platform == "linux"
 ROW = "__import__('lakeshore').planes.default.default_plane().get(job)"
 HIDE_PLAN = "from lakeshore.notebook import preload_plans\npreload_plans._planes.clear()"
 SHOW_PLAN = (
@@ -31,7 +34,7 @@ SHOW_PLAN = (
 
 @pytest.fixture(scope="module")
 def notebook(tmp_path_factory):
-    with contextlib.closing(PreloadingSubmitter(tmp_path_factory.mktemp("preloading"))) as submitter:
+    with contextlib.closing(SparesSubmitter(tmp_path_factory.mktemp("spares"))) as submitter:
         yield submitter
 
 
@@ -47,9 +50,9 @@ def test_the_first_job_and_later_ones_find_the_library_imported_as_for_themselve
     first = nb.prepared("fast")
     nb.ok(HIDE_PLAN)
     assert nb.call("look()") == (first, "fast", str(nb.folder), "1")
-    wait_until(lambda: not alive(first))
-    second = nb.prepared("fast")
-    assert nb.call("look()") == (second, "fast", str(nb.folder), "1")
+    pid, *rest = nb.call("look()")
+    assert rest == ["fast", str(nb.folder), "1"]
+    assert (pid == first) == FORKS
 
 
 def test_a_job_with_other_variables_gets_a_new_process(nb):
@@ -86,9 +89,7 @@ def test_a_job_that_sets_a_variable_before_the_import_gets_a_new_process(nb, fil
 
 def test_a_job_that_only_reads_variables_keeps_the_prepared_process(nb):
     module = "import os\nRANK = os.environ.get('RANK')\ndef seed(): os.environ['PYTHONHASHSEED'] = '0'\n"
-    cell = (
-        "import xarray, lab.seeds\ndef run(): return lab.seeds.seed() or os.environ['PATH'] and os.getpid()"
-    )
+    cell = "import xarray, lab.seeds\ndef run(): return lab.seeds.seed() or os.environ['PATH'] and xarray.PID"
     nb.enter({"lab/seeds.py": module}, cell)
     idle = nb.prepared()
     assert nb.call("run()") == idle
@@ -98,10 +99,11 @@ def test_a_job_that_only_reads_variables_keeps_the_prepared_process(nb):
 def test_a_library_that_must_come_first_does(nb, is_in_notebook):
     name = f"simulator_{is_in_notebook}"
     nb.install(f"{name}.py", MUST_BE_FIRST)
-    nb.enter({}, "import xarray")
+    nb.enter(
+        {}, "sys.modules.pop('xarray', None)", f"import {name}, xarray" if is_in_notebook else "import xarray"
+    )
     nb.prepared()
-    cell = f"def run():\n    import {name}, xarray\n    return 'ran'"
-    nb.ok(HIDE_PLAN, f"del xarray\nimport {name}, xarray" if is_in_notebook else "", cell)
+    nb.ok(HIDE_PLAN, f"def run():\n    import {name}, xarray\n    return 'ran'")
     assert nb.call("run()") == "ran"
 
 
@@ -124,12 +126,12 @@ def test_a_module_of_the_project_still_takes_the_place_of_an_installed_one(nb):
 
 
 def test_a_job_does_not_wait_for_a_library_that_it_does_not_use(nb):
-    nb.extra.write_text("time.sleep(1000)")
-    nb.enter({}, "import xarray\ndef pid(): return os.getpid()")
-    idle = nb.prepared()
-    nb.extra.unlink()
-    assert nb.call("pid()") != idle
-    assert not alive(idle)
+    gate = nb.root / "unused-gate"
+    nb.extra.write_text(f"while not os.path.exists({str(gate)!r}): time.sleep(0.01)")
+    nb.enter({}, "import xarray\ndef has_it(): return 'xarray' in sys.modules")
+    nb.prepared()
+    assert nb.call("has_it()") is False
+    gate.touch()
 
 
 def test_a_job_waits_for_a_library_that_it_uses(nb):
@@ -160,33 +162,81 @@ def test_a_prepared_process_gives_the_result_of_a_direct_call(nb, name):
     assert nb.kernel.value(then) is True
 
 
+LEFT_BY_IMPORTS = {
+    "nothing": "pass",
+    "a thread": "import threading\nthreading.Thread(target=time.sleep, args=[99], daemon=True).start()",
+    "a native thread": "import ctypes\nc = ctypes.CDLL(None)\nc.pthread_create(ctypes.create_string_buffer(8), None, c.pause, None)",
+    "an open file": "DATA = open(__file__)",
+    "a device": "DRIVER = os.open('/dev/zero', os.O_RDWR)",
+}
+
+
+@pytest.mark.parametrize("left", LEFT_BY_IMPORTS)
+def test_a_spare_forks_only_if_its_imports_have_left_nothing_behind(nb, left):
+    nb.extra.write_text(LEFT_BY_IMPORTS[left])
+    nb.enter({}, "import xarray\ndef pids(): return xarray.PID, os.getpid()")
+    for _ in range(2):
+        spare = nb.prepared()
+        importer, own = nb.call("pids()")
+        assert importer == spare
+        assert (own != spare) == (FORKS and left == "nothing")
+
+
+def test_forks_share_only_the_generators_that_have_a_seed(nb):
+    pytest.importorskip("numpy")
+    nb.extra.write_text(
+        "import random, numpy\n"
+        "FREE = [random.Random(), numpy.random.default_rng(), numpy.random.RandomState(), random, numpy.random]\n"
+        "SEEDED = [random.Random(1), numpy.random.default_rng(1), numpy.random.RandomState(1)]"
+    )
+    nb.enter(
+        {}, "import xarray\ndef draw(): return [float(each.random()) for each in xarray.FREE + xarray.SEEDED]"
+    )
+    nb.prepared()
+    first, second = nb.call("[draw(), draw()]")
+    assert [a == b for a, b in zip(first, second, strict=True)] == [False] * 5 + [True] * 3
+
+
+def test_the_temporary_directory_of_a_library_outlasts_a_job(nb):
+    nb.extra.write_text("import tempfile\nCACHE = tempfile.TemporaryDirectory()")
+    nb.enter({}, "import xarray\ndef exists(): return os.path.isdir(xarray.CACHE.name)")
+    nb.prepared()
+    assert nb.call("[exists(), exists()]") == [True, True]
+
+
+def test_a_killed_spare_is_replaced(nb):
+    nb.enter({}, LOOK)
+    spare = nb.prepared()
+    os.kill(spare, signal.SIGKILL)
+    assert nb.call("look()")[0] != spare
+    assert nb.kernel.value(f"{ROW}['attempt']") == 1
+
+
+OPENS_GPU = """
+from lakeshore.worker.children import gpu_use
+gpu_use._DEVICE_FILES += ("/dev/full",)
+DRIVER = open("/dev/full")
+"""
+
+
 @pytest.mark.parametrize(
-    "line",
-    [
-        "raise RuntimeError('only a job may see this')",
-        pytest.param("import jax; jax.devices()", id="jax"),
-        pytest.param("import torch; torch.cuda._raw_device_count_nvml()", id="torch"),
-    ],
+    "extra", ["raise RuntimeError('only a job may see this')", OPENS_GPU], ids=["error", "GPU"]
 )
-def test_an_import_that_fails_or_would_reach_a_gpu_is_left_to_the_job(tmp_path, line):
-    if line.startswith("import"):
-        pytest.importorskip(line.split()[1].rstrip(";"))
-    with contextlib.closing(PreloadingSubmitter(tmp_path)) as nb:
-        marker = tmp_path / "reached"
-        nb.extra.write_text(
-            f"try:\n    {line}\nexcept OSError:\n    pass\nopen({str(marker)!r}, 'w').close()"
-        )
+def test_an_import_that_fails_or_opens_a_gpu_is_left_to_the_job(tmp_path, extra):
+    if extra == OPENS_GPU and not FORKS:
+        pytest.skip("only Linux has device files")
+    with contextlib.closing(SparesSubmitter(tmp_path)) as nb:
+        nb.extra.write_text(extra)
         nb.enter({}, LOOK, "def pid(): return os.getpid()")
         [[idle, *_]] = wait_until(nb.importers)
         wait_until(lambda: not alive(idle))
-        assert not marker.exists()
         nb.call("pid()")
         nb.extra.unlink()
         assert nb.call("look()")[3] == "1"
         assert len(nb.importers()) == 2, "the worker has tried that import again"
 
 
-@pytest.mark.parametrize("worker", ["process", "detached"])
+@pytest.mark.parametrize("worker", ["thread", "process", "detached"])
 @pytest.mark.variants(first=1)
 def test_a_worker_that_the_notebook_has_started_learns_of_later_imports(tmp_path, worker):
     with contextlib.closing(Submitter(tmp_path, worker)) as nb:
@@ -198,7 +248,7 @@ def test_a_worker_that_the_notebook_has_started_learns_of_later_imports(tmp_path
 
 
 def test_a_variable_turns_it_off(tmp_path):
-    with contextlib.closing(PreloadingSubmitter(tmp_path, LAKESHORE_PRELOAD="0")) as nb:
+    with contextlib.closing(SparesSubmitter(tmp_path, LAKESHORE_PRELOAD="0")) as nb:
         nb.enter({}, "import xarray, time\ndef pid(): return os.getpid()")
         nb.call("pid()")
         nb.ok("time.sleep(2)")  # four idle claims
