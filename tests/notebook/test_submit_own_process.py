@@ -33,7 +33,12 @@ def in_thread(name, gate=None):
     return "the model"
 """
 WHOLE = "first half\nsecond half\n"
-PAUSE = "def pause(name):\n    import pathlib\n    pathlib.Path(name).write_text(f'{os.getpid()}\\n')\n    wait_for('go')"
+PAUSE = """
+def pause(name):
+    with open(name, "w") as file:
+        print(os.getpid(), file=file)
+    wait_for("go")
+"""
 
 
 @pytest.fixture(scope="module")
@@ -124,7 +129,7 @@ def test_and_in_a_sweep_of_cells(tmp_path):
 def test_the_job_names_the_thread_that_it_waits_for(nb, ending, state):
     nb.enter({}, IN_BACKGROUND)
     nb.submit("in_thread('model.ckpt', 'never')")
-    wait_until(lambda: "waiting for the thread `saver`" in nb.log())
+    assert "waiting for the thread `saver`" in nb.kernel.value("next(iter(q.logs(job)))['text']")
     assert state_of(nb) == "running"
     nb.ok(f"%lakeshore {ending} job")
     wait_until(lambda: state_of(nb) == state)
@@ -135,22 +140,29 @@ def test_the_job_names_the_thread_that_it_waits_for(nb, ending, state):
 
 
 IDLE = {
-    "a pool of threads": "sys.pool = concurrent.futures.ThreadPoolExecutor(2); sys.pool.submit(abs, 1).result()",
-    "a pool of processes": "sys.pool = concurrent.futures.ProcessPoolExecutor(1); sys.pool.submit(abs, 1).result()",
-    "a daemon": "threading.Thread(target=time.sleep, args=[999], daemon=True).start()",
-    "a watcher": "threading.Thread(target=lambda: list(iter(threading.main_thread().is_alive, False))).start()",
+    "a pool of threads": "sys.pool = futures.ThreadPoolExecutor(2); sys.pool.submit(abs, 1).result()",
+    "a pool of processes": "sys.pool = futures.ProcessPoolExecutor(1); sys.pool.submit(abs, 1).result()",
+    "a daemon": "Thread(target=time.sleep, args=[999], daemon=True).start()",
+    "a watcher": "Thread(target=lambda: all(iter(main_thread().is_alive, False))).start()",
 }
 
 
 @pytest.mark.parametrize("left", IDLE)
 def test_what_does_not_hold_up_a_script_does_not_hold_up_a_job(nb, left):
-    nb.enter({}, f"import concurrent.futures, threading, time\ndef train():\n    {IDLE[left]}\n    return 1")
+    imports = "import time\nfrom concurrent import futures\nfrom threading import Thread, main_thread"
+    nb.enter({}, imports, f"def train():\n    {IDLE[left]}\n    return 1")
     assert nb.call("train()") == 1
     assert "waiting" not in nb.log()
 
 
 def test_exit_handlers_run_and_open_files_are_completed_before_the_job_succeeds(nb):
-    module = "import zipfile\ndef add():\n    global archive\n    archive = zipfile.ZipFile('a.zip', 'w')\n    archive.writestr('x', 'zip')"
+    module = """
+import zipfile
+def add():
+    global archive
+    archive = zipfile.ZipFile("a.zip", "w")
+    archive.writestr("x", "zip")
+"""
     cell = """
 import atexit, gzip, pathlib
 def train():
@@ -268,11 +280,12 @@ def look():
     random.seed(0)
     return repr([
         subprocess.check_output("echo $LEFT", shell=True), os.getcwd(), os.umask(0o022), os.nice(0), sys.path,
-        sys.getrecursionlimit(), sys.getswitchinterval(), sys.modules["json"] is None, hasattr(builtins, "left"),
-        math.pi, decimal.getcontext().prec, logging.root.level, logging.root.manager.disable, warnings.filters[0],
+        sys.getrecursionlimit(), sys.getswitchinterval(), sys.modules["json"] is None, math.pi,
+        hasattr(builtins, "left"), decimal.getcontext().prec, logging.root.level, warnings.filters[0],
         gc.isenabled(), random.random(), signal.getsignal(signal.SIGUSR1), signal.pthread_sigmask(0, []),
         resource.getrlimit(resource.RLIMIT_NOFILE), socket.getdefaulttimeout(), threading.active_count(),
-        multiprocessing.get_start_method(True), len(os.listdir("/dev/fd")), sys.stdout.closed, settings.VALUES,
+        multiprocessing.get_start_method(True), len(os.listdir("/dev/fd")), sys.stdout.closed,
+        logging.root.manager.disable, settings.VALUES,
     ])
 def change(numbers, name, ending):
     seen, folder = look(), os.getcwd()

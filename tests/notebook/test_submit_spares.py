@@ -1,4 +1,4 @@
-"""A spare imports the notebook's libraries ahead unless a job could notice that, and forks if that is safe."""
+"""A spare imports the notebook's libraries unless a job could notice that, and forks if that is safe."""
 
 import contextlib
 import os
@@ -7,8 +7,8 @@ import sys
 
 import pytest
 from support.call_situations import SITUATIONS
-from support.spares import SparesSubmitter
 from support.processes import alive
+from support.spares import SparesSubmitter
 from support.submitting import Submitter
 from support.waiting import wait_until
 
@@ -165,7 +165,8 @@ def test_a_prepared_process_gives_the_result_of_a_direct_call(nb, name):
 LEFT_BY_IMPORTS = {
     "nothing": "pass",
     "a thread": "import threading\nthreading.Thread(target=time.sleep, args=[99], daemon=True).start()",
-    "a native thread": "import ctypes\nc = ctypes.CDLL(None)\nc.pthread_create(ctypes.create_string_buffer(8), None, c.pause, None)",
+    "a native thread": "import ctypes\nc = ctypes.CDLL(None)\n"
+    "c.pthread_create(ctypes.create_string_buffer(8), None, c.pause, None)",
     "an open file": "DATA = open(__file__)",
     "a device": "DRIVER = os.open('/dev/zero', os.O_RDWR)",
 }
@@ -186,7 +187,8 @@ def test_forks_share_only_the_generators_that_have_a_seed(nb):
     pytest.importorskip("numpy")
     nb.extra.write_text(
         "import random, numpy\n"
-        "FREE = [random.Random(), numpy.random.default_rng(), numpy.random.RandomState(), random, numpy.random]\n"
+        "FREE = [random.Random(), numpy.random.default_rng(), numpy.random.RandomState()]\n"
+        "FREE += [random, numpy.random]\n"
         "SEEDED = [random.Random(1), numpy.random.default_rng(1), numpy.random.RandomState(1)]"
     )
     nb.enter(

@@ -102,6 +102,11 @@ class Grid:
         self._text, self._tree = _innermost(shell, code.text)
         paths = [_path_in(written) for written, _ in options]
         _check_distinct(paths)
+        # No earlier statement can have used a variable that does not exist, so its line goes without saying.
+        unknown = loads(self._tree).difference(bindings(self._tree), shell.user_ns)
+        if lines := "".join(f"{path[0]} = None\n" for path in paths if len(path) == 1 and path[0] in unknown):
+            self._code = self._with_edits([Edit((1, 0), (1, 0), lines)])
+            self._text, self._tree = _innermost(shell, self._code.text)
         self.axes = [self._axis(path, *option) for path, option in zip(paths, options, strict=True)]
         _check_separate(self.axes)
 

@@ -24,7 +24,7 @@ from lakeshore.worker.running.state import RunState
 
 AFTER_ERROR_SECONDS: Final = 30.0
 """How long a job that has raised waits for its threads. They may be waiting for what it no longer does."""
-_STEP: Final = 0.02
+_STEP: Final = 0.01
 _SILENT_SECONDS: Final = 0.5
 _POOLS: Final = "concurrent.futures.thread"
 _KEPT_VALUES: Final = "lakeshore.worker.once.values"
@@ -67,6 +67,7 @@ class Script:
         awaited: threading.Thread | None = None
         try:
             while (working := self._working()) and time.monotonic() < began + most_seconds:
+                state.cancel.hold(False)  # interrupts have been waiting since the function ended
                 vars(main)["is_alive"] = bool  # a thread may be watching for the end of the script
                 if awaited not in working and time.monotonic() > began + _SILENT_SECONDS:
                     awaited = working[0]
@@ -74,10 +75,11 @@ class Script:
                         f"the function {ending}, and the job is waiting for {_named(working)}. To stop "
                         f"waiting, run %lakeshore interrupt {state.claimed.id}"
                     )
-                working[0].join(_STEP)
+                time.sleep(_STEP)  # after an interrupted `join`, Python 3.11 takes the thread for ended
         except KeyboardInterrupt:  # the function's result or error stands, and the job counts as interrupted
             pass
         finally:
+            state.cancel.hold(True)
             vars(main).pop("is_alive", None)
         if left := self._working():
             self._has_left_threads = True
