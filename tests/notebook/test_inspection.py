@@ -180,14 +180,13 @@ def test_a_job_in_the_kernel_of_another_notebook_says_so(notebook, q):
     notebook.enter({})
     cell = """%%lakeshore submit q -q
 def load():
-    import os, time, pandas
+    import os, time
     while not os.path.exists("go"):
         time.sleep(0.05)
 job = load()"""
     env = {"JPY_SESSION_NAME": "second.ipynb"}
     with Kernel(notebook.folder, notebook.root / "home", env=env, python=notebook.editable.python) as second:
-        # The first kernel imports pandas while it is idle, and so gets other defaults.
-        second.ok("%load_ext lakeshore", "import pandas", cell)
+        second.ok("%load_ext lakeshore", cell)
         feed = JobFeed(q.plane, second.value("job"))
         try:
             details_of(feed, "time.sleep")
@@ -195,10 +194,6 @@ job = load()"""
             (notebook.folder / "go").touch()
         assert "runs in the kernel of first.ipynb" in json.dumps(feed.panel.notes)
         second.ok("%lakeshore result job --timeout 60")
-        assert notebook.ok("import pandas; pandas.options.display.max_columns") == "0"
-        assert "pandas options" not in second.run("%lakeshore logs job").text
-        second.ok("pandas.options.display.max_rows = 7", cell, "%lakeshore result job --timeout 60")
-        assert "pandas options" in second.run("%lakeshore logs job").text
 
 
 def test_a_function_that_seeds_itself_is_not_told_to_do_so(notebook):

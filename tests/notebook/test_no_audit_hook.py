@@ -31,7 +31,6 @@ def test_a_notebook_that_submits_needs_no_audit_hook(start):
     assert (failed.error, "lakeshore" in failed.error_text) == ("FileNotFoundError", False)
     assert k.value(HAS_HOOK) is False
 
-    assert k.ok("type(os.chdir) is type(len)") == "False"
     assert k.ok("%unload_ext lakeshore", "type(os.chdir) is type(len), helper.stay()") == "(True, True)"
     k.ok("from lakeshore.tracking import accesses\naccesses.install_hook()")
     assert k.value(HAS_HOOK) is True

@@ -10,7 +10,7 @@ from support.far_plane import FarPlane
 from support.long_form import LONG
 from support.submitting import Submitter
 
-WORKERS = ["thread", "detached", *(["process"] if LONG else [])]
+WORKERS = ["api", "thread", *(["process", "detached"] if LONG else [])]
 
 
 @pytest.fixture(scope="module", params=WORKERS)
@@ -80,7 +80,7 @@ def test_a_job_does_not_run_the_module_of_another_member(far, tmp_path):
         authors, pids = zip(far.call("train()"), far.call("train()"), other.call("train()"), strict=True)
         assert other.kernel.value("q.status(job)['fence']") == 1  # the new process needs no second claim
     assert authors == ("a", "a", "b")
-    assert pids[0] == pids[1] != pids[2]
+    assert len(set(pids)) == 3
 
 
 @pytest.mark.quick
@@ -226,7 +226,8 @@ def train():
 model = Model()
 """
     nb.enter({}, cell)
-    assert nb.call("[train() for _ in range(4)]") == [(1, 1), (2, 1), (3, 1), (4, 1)]
+    n_earlier = range(4) if nb.worker == "api" else [0] * 4  # only those calls share a process
+    assert nb.call("[train() for _ in range(4)]") == [(n + 1, 1) for n in n_earlier]
 
 
 def test_sources_are_stored_once_and_without_unused_secrets(nb):

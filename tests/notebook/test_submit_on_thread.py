@@ -26,6 +26,7 @@ FILES = {"trainer.py": TRAINER, "helper.py": TRAINER, "pkg/__init__.py": "", "pk
 def nb(tmp_path_factory):
     root = tmp_path_factory.mktemp("threads")
     with contextlib.closing(Submitter(root, "threads")) as submitter:
+        submitter.worker = "api"
         submitter.ok("%lakeshore worker start q --threads 2")
         yield submitter
 

@@ -167,6 +167,7 @@ def test_a_package_that_is_imported_again_gets_its_set_up_again(tmp_path):
     source = "LONG = {0: (n for n in ()), 900: len}\nSEEN = []"
     spoil = "def spoil():\n    m.SEEN.append(1)\n    return m.LONG[900], len(m.SEEN), os.getpid()"
     with contextlib.closing(Submitter(tmp_path, "detached")) as nb:
+        nb.worker = "api"  # whose calls share a process
         nb.enter({"lab/again.py": source}, "from lab import again as m", "m.LONG[900] = 2", spoil)
         first, second = nb.call("spoil()"), nb.call("spoil()")
     assert first[:2] == (2, 1)

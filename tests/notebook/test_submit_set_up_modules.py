@@ -7,7 +7,7 @@ from support.configured_modules import LOCKED, REGISTRY, WITHOUT_LIBRARIES, chec
 from support.submitting import Submitter
 
 
-@pytest.fixture(scope="module", params=["thread", "automatic"])
+@pytest.fixture(scope="module", params=["api", "automatic"])
 def nb(request, tmp_path_factory):
     root = tmp_path_factory.mktemp("set-up")
     with contextlib.closing(Submitter(root, request.param)) as submitter:
@@ -115,7 +115,7 @@ def test_a_configuration_that_cannot_be_copied_is_not_replaced_by_defaults(nb):
     (packages / "binding.py").write_text(library)
     source = "import binding\n@binding.configurable\ndef fit(rate=1):\n    return rate"
     nb.enter({"work.py": source}, "import binding, work\nbinding.parse(rate=5)")
-    if nb.worker == "thread":
+    if nb.worker == "api":
         assert nb.call("work.fit()") == 5
         return
     nb.submit("work.fit()")

@@ -204,11 +204,10 @@ def test_set_up_statements_and_plug_ins_are_repeated(start, tmp_path):
     assert call(kernel, "pkgutil.resolve_name(arcade.games['named'])().size()", "--cell") == 3
 
 
-def test_a_schedule_outlives_its_kernel_and_a_thread_of_another_names_what_differs(start, kernel):
+def test_a_schedule_outlives_its_kernel_and_the_worker_of_another_kernel_has_its_variables(start, kernel):
     other = start()
     other.ok(f"%env NIGHT_TOKEN={SECRET}")
-    assert call(other, "[getenv('night_token') for _ in 'a']", "thread") == [None]
-    assert "$NIGHT_TOKEN" in log(other)
+    assert call(other, "[getenv('night_token') for _ in 'a']", "thread") == [SECRET]
     other.ok("%%lakeshore submit child --cron '0 3 1 1 *' --name nightly\ngetenv('night_token')")
     other.ok("%env NIGHT_TOKEN=another")
     assert call(other, "getenv('night_token')") == "another"

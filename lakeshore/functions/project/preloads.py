@@ -15,7 +15,7 @@ from typing import Any, Final
 from lakeshore.analysis import import_steering
 from lakeshore.analysis.modules import (
     find_own,
-    is_among_packages,
+    is_fixed_path,
     is_importable,
     is_own,
     is_standard_or_ours,
@@ -86,7 +86,8 @@ def _of_notebook(n_modules: int, n_names: int) -> tuple[str, ...]:
 
 
 def _is_installed(module: object) -> bool:
-    return not is_own(module) and any(map(is_among_packages, location_of(module).places))
+    """Return whether a module comes from a package that is not editable, and so changes only as a whole."""
+    return any(map(is_fixed_path, location_of(module).places))
 
 
 def _notebooks_names() -> Mapping[str, Any]:

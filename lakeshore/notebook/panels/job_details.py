@@ -62,7 +62,9 @@ class JobDetails:
         panel.place = f"the kernel of {name}" if name else None  # the feed adds the hardware of a cell
         if seconds is None or not path or not origin.path or path == origin.path:
             return []
-        return [f"this job runs in the kernel of {name}. If that kernel stops, the job returns to the queue"]
+        return [
+            f"this job's worker runs in the kernel of {name}. If that stops, the job returns to the queue"
+        ]
 
     def _notebook_of(self, worker_id: str, queue: str) -> str:
         # The id tells a kernel's worker only in a SQLite file.
