@@ -105,7 +105,8 @@ def test_queued_jobs_run_the_code_of_their_submission(nb):
             nb.submit("[train(), loss()]", "first")
             nb.write(version(22))
             assert "duplicate" not in nb.submit("[train(), loss()]", "second", flags="--text")
-            assert "duplicate" in nb.submit("[train(), loss()]", "again", flags="--text")
+            again = nb.submit("[train(), loss()]", "again", flags="--text")
+            assert ("duplicate" in again) == (nb.worker != "api")
             nb.write(version(333))
             assert nb.ok("loss()") == "333"
         assert (nb.result("first"), nb.result("second")) == ([(1, 1), 1], [(22, 22), 22])

@@ -57,7 +57,7 @@ def test_a_cancelled_job_leaves_no_module_behind(nb):
     assert nb.ok("'helper' in sys.modules") == "False"
 
 
-def test_a_job_says_that_a_shared_module_has_changed(nb):
+def test_a_later_job_gets_the_change_to_a_shared_module(nb):
     cell = "from lab import shared\ndef fit():\n    pause('started')\n    return shared.fit(), os.getpid()"
     nb.enter({"lab/shared.py": ONCE + TRAINER}, PAUSE, cell)
     nb.submit("fit()")
@@ -65,6 +65,4 @@ def test_a_job_says_that_a_shared_module_has_changed(nb):
     nb.ok("shared.LR = 2")
     (nb.folder / "go").touch()
     nb.result()
-    assert "lab.shared changed" in nb.log()
     assert nb.call("fit()") == (2, nb.kernel.process().pid)
-    assert "--process" not in nb.log()

@@ -143,7 +143,7 @@ IDLE = {
     "a pool of threads": "sys.pool = futures.ThreadPoolExecutor(2); sys.pool.submit(abs, 1).result()",
     "a pool of processes": "sys.pool = futures.ProcessPoolExecutor(1); sys.pool.submit(abs, 1).result()",
     "a daemon": "Thread(target=time.sleep, args=[999], daemon=True).start()",
-    "a watcher": "Thread(target=lambda: all(iter(main_thread().is_alive, False))).start()",
+    "a watcher": "Thread(target=main_thread().join).start()",
 }
 
 

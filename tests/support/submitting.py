@@ -34,6 +34,9 @@ def through_api(calls, queue):
     """Return an expression that submits a call, or each call in a list, without the magic."""
 
     class Submitting(ast.NodeTransformer):
+        def visit_comprehension(self, node):
+            return node
+
         def visit_Call(self, node):
             described = ast.unparse(ast.Call(ast.Name("thunk"), [node.func, *node.args], node.keywords))
             return (

@@ -63,12 +63,13 @@ class Script:
 
     def _wait(self, state: RunState, ending: str, most_seconds: float) -> None:
         """Wait while the pools still take work, as in a kernel. At Python's exit, they would refuse it."""
-        began, main = time.monotonic(), threading.main_thread()
+        began = time.monotonic()
+        if self._working() and "process" not in state.envelope.cfg and not has_kept_values():
+            _end_main_thread()
         awaited: threading.Thread | None = None
         try:
             while (working := self._working()) and time.monotonic() < began + most_seconds:
                 state.cancel.hold(False)  # interrupts have been waiting since the function ended
-                vars(main)["is_alive"] = bool  # a thread may be watching for the end of the script
                 if awaited not in working and time.monotonic() > began + _SILENT_SECONDS:
                     awaited = working[0]
                     state.note(
@@ -80,7 +81,6 @@ class Script:
             pass
         finally:
             state.cancel.hold(True)
-            vars(main).pop("is_alive", None)
         if left := self._working():
             self._has_left_threads = True
             state.note(f"the job ends without waiting for {_named(left)}")
@@ -119,6 +119,23 @@ class Script:
 def has_kept_values() -> bool:
     """Free the values of `run.once` that jobs no longer use, and return whether others remain."""
     return _KEPT_VALUES in sys.modules and bool(sys.modules[_KEPT_VALUES].free_after_job())
+
+
+def _end_main_thread() -> None:
+    """Let the threads that watch for the end of a script see it. Leave out the rest of Python's shutdown."""
+    names = vars(threading)
+    without = {
+        "_threading_atexits": [],
+        "_shutdown_locks": set(),
+        "_thread_shutdown": bool,
+        "_SHUTTING_DOWN": False,
+    }
+    saved = {name: names[name] for name in without.keys() & names.keys()}
+    names.update({name: without[name] for name in saved})
+    try:
+        names["_shutdown"]()
+    finally:
+        names.update(saved)
 
 
 def _named(threads: list[threading.Thread]) -> str:
