@@ -11,7 +11,7 @@ import os
 import sys
 import weakref
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from IPython.core.getipython import get_ipython
 
@@ -54,12 +54,13 @@ def send_to(plane: Plane, queue: str) -> None:
             shell.events.register("post_run_cell", _after_cell)
 
 
-def _after_cell(result: object) -> None:
+def _after_cell(result: Any) -> None:
     global _last_state
     with tolerating("tell the workers about the notebook's libraries"), contextlib.suppress(OSError):
         folder = os.getcwd()  # noqa: PTH109 - this runs after every cell
         state = len(sys.modules), folder, dict(getattr(os.environ, "_data", os.environ))
-        if state == _last_state:
+        # A cell may name a library that another one has already loaded.
+        if state == _last_state and "import" not in ((result and result.info.raw_cell) or ""):
             return
         _last_state = state
         for path, plane in list(_planes.items()):

@@ -30,6 +30,8 @@ from lakeshore.functions.project.record import Bundle
 
 _OF_THE_KERNEL: Final = frozenset({"IPython", "google", "ipykernel", "ipywidgets", "lakeshore_widgets"})
 """Notebooks name these packages, and Colab's, for their own sake."""
+_named: Final[set[str]] = set()
+"""The libraries that the notebook has had a name for. Deleting that name does not undo the import."""
 
 
 def of_notebook() -> tuple[str, ...]:
@@ -80,7 +82,8 @@ def _is_library(package: str) -> bool:
 
 @functools.lru_cache(maxsize=1)
 def _of_notebook(n_modules: int, n_names: int) -> tuple[str, ...]:
-    named = {*_packages_named_in(_notebooks_names(), set()), *hooks.large_libraries()} - _OF_THE_KERNEL
+    _named.update(_packages_named_in(_notebooks_names(), set()))
+    named = _named.union(hooks.large_libraries()) - _OF_THE_KERNEL
     # Python lists a module when its import ends, so each library follows those that it needs.
     return tuple(name for name in list(sys.modules) if name in named and _is_installed(sys.modules[name]))
 

@@ -28,7 +28,7 @@ _STEP: Final = 0.01
 _SILENT_SECONDS: Final = 0.5
 _POOLS: Final = "concurrent.futures.thread"
 _KEPT_VALUES: Final = "lakeshore.worker.once.values"
-_FILE: Final = io.IOBase.__base__
+_FILE: Final = io.IOBase.__mro__[1]
 """The class in C of all files. Unlike with `io.IOBase`, a test for it runs no code."""
 
 

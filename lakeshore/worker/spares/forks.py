@@ -71,7 +71,7 @@ class Forks:
 
     def reap_until_readable(self, sock: socket.socket) -> None:
         """Wait for a message. A plain read would miss a signal that arrives just before it."""
-        while sock not in select.select([sock, self._wake_up[0]], [], [])[0]:
+        while sock.fileno() not in select.select([sock.fileno(), self._wake_up[0]], [], [])[0]:
             os.read(self._wake_up[0], 4096)
 
     def _reap(self) -> None:
