@@ -471,14 +471,14 @@ def test_worker_in_the_kernel(nb: Notebook) -> None:
 
 
 @pytest.mark.slow
-def test_a_worker_whose_job_function_blocks_is_abandoned(nb: Notebook) -> None:
+def test_a_worker_whose_own_thread_blocks_is_abandoned(nb: Notebook) -> None:
     first = nb("%lakeshore worker start gpu")
     blocked, release = os.pipe()
     try:
         # A buffered read consumes the first byte and blocks for the second one, all inside one C call.
-        body = "def job(fd):\n    open(fd, 'rb', closefd=False).read(2)"
+        nb("def block(fd):\n    open(fd, 'rb', closefd=False).read(2)")
         os.write(release, b"x")
-        nb(f"%%lakeshore submit gpu -q -o job -a fd={blocked}\n{body}")
+        nb(f"import lakeshore\njob = lakeshore.SyncQueue('gpu').submit(lakeshore.thunk(block, {blocked}))")
         id = nb.names["job"]
         wait_until(lambda: not select.select([blocked], [], [], 0)[0], 60)
         nb("%lakeshore cancel job")
