@@ -100,7 +100,7 @@ def _id_by_name(name: str) -> str:
 def environment_id() -> str:
     """Return an id of this interpreter and its packages, which differs between virtual environments."""
     added = os.environ.get("PYTHONPATH", "")
-    if not hasattr(os, "fork"):  # the automatic worker is a thread, which cannot enter a job's directory
+    if not hasattr(os, "fork"):  # the automatic worker is a thread, which ends with its own notebook
         added += f"{os.pathsep}{working_folder()}"
     return short_id(os.path.realpath(lasting_python.prefix()), sys.version, added)
 

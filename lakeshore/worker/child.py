@@ -752,7 +752,11 @@ def _take_stdin() -> int:
     """Return a descriptor for stdin, to which the parent writes the number of the job that it stops."""
     life = os.dup(0)
     polling.unblock(life)
-    with Path(os.devnull).open("rb") as nothing:
+    source: str | int = os.devnull
+    if sys.platform == "win32":  # where that device passes for a terminal, on which libraries ask questions
+        source, writing = os.pipe()
+        os.close(writing)
+    with io.FileIO(source) as nothing:
         os.dup2(nothing.fileno(), 0)
     return life
 
@@ -780,6 +784,7 @@ def main(parent: int, *descriptors: int) -> None:
         for descriptor in descriptors[1:]:
             os.close(descriptor)
         sock = socket.socket(fileno=of_fork[0])
+        sock.settimeout(None)  # a library may have called `socket.setdefaulttimeout`
     _, grants, hang_up, *stack_pipes = of_fork or descriptors
     os_process.kill_on_hang_up(hang_up, os.getpid())
     stack_probes.answer_on(*stack_pipes)

@@ -67,6 +67,9 @@ def for_child(data: bytes, file: str | None, *, is_automatic: bool) -> tuple[Cha
     wanted |= chosen
     if wanted.get("PATH") is not None:
         wanted["PATH"] = with_own_programs(wanted["PATH"], is_chosen="PATH" in chosen)
+    if os.name == "nt" and not {**os.environ, **wanted}.get("PYTHONIOENCODING"):
+        # The job's programs print to a pipe, and would fail at a character that the code page lacks.
+        wanted["PYTHONIOENCODING"] = ":backslashreplace"
     notes = []
     missing = [name for name in sent.withheld if name not in wanted and name not in os.environ]
     if missing:

@@ -24,7 +24,9 @@ from lakeshore.worker.cores import thread_limits
 from lakeshore.worker.reporting.stack_probes import StackPipes
 
 if sys.platform == "win32":
-    from lakeshore.worker.children import windows
+    from lakeshore.worker.children.windows import Process, socketpair
+else:
+    from socket import socketpair
 
 _SOCKET_BYTES: Final = 4 * 1024 * 1024
 _START: Final = (
@@ -42,7 +44,7 @@ def _spawn(
     import_path = [*own_copy.import_path(), *sys.path]  # after an upgrade, the child still has our code
     if sys.platform == "win32":
         arguments = ["-c", _START, str(os.getpid()), json.dumps(import_path)]
-        return windows.Process(arguments, environment, descriptors, alive)
+        return Process(arguments, environment, descriptors, alive)
     numbers = " ".join(map(str, (os.getpid(), *descriptors)))
     return subprocess.Popen(  # noqa: S603 - our own interpreter and module
         [sys.executable, "-c", _START, numbers, json.dumps(import_path)],
@@ -92,7 +94,9 @@ class Spawned:
         ours = settings.without_token() if environment is None and fork is None else environment or {}
         ours = {**_SAME_HASHES, **ours, **thread_limits(concurrency), **(variables or {})}
         self.hash_seed = ours["PYTHONHASHSEED"] = ours["PYTHONHASHSEED"] if hash_seed is None else hash_seed
-        self.socket, theirs = windows.socket_pair() if sys.platform == "win32" else socket.socketpair()
+        self.socket, theirs = socketpair()
+        for end in (self.socket, theirs):
+            end.settimeout(None)  # a notebook may have called `socket.setdefaulttimeout`
         # Only this end has a large buffer: jobs may be large, but the child's frames must not pile up.
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BYTES)
         self.grants: tuple[int, ...] = os.pipe()

@@ -87,6 +87,7 @@ class Process(subprocess.Popen[bytes]):
         handles = map(msvcrt.get_osfhandle, descriptors[1:])
         copies = [_winapi.DuplicateHandle(own, each, self._handle, 0, False, same) for each in handles]
         line = socket.fromfd(descriptors[0], socket.AF_INET, socket.SOCK_STREAM)
+        line.settimeout(None)
         assert self.stdin is not None
         os.write(self.stdin.fileno(), json.dumps([line.share(self.pid).hex(), *copies]).encode())
         threading.Thread(target=self._hang_up, args=[line], name="lakeshore-line", daemon=True).start()
@@ -117,7 +118,7 @@ class Process(subprocess.Popen[bytes]):
             _kernel.CloseHandle(job)
 
 
-def socket_pair() -> tuple[socket.socket, socket.socket]:
+def socketpair() -> tuple[socket.socket, socket.socket]:
     """Return two connected sockets. They use TCP, which would hold back small messages."""
     ours, theirs = socket.socketpair()
     if ours.getpeername() != theirs.getsockname():  # Python checks this only since 3.11.10 and 3.12.5
@@ -145,8 +146,9 @@ def inherit() -> tuple[int, ...]:
 
 def raise_signals(pipe: int) -> None:
     """In a thread of the child, raise the signals that the worker sends, until it closes the pipe."""
-    sigint_event = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("_PyOS_SigintEvent", ctypes.pythonapi))()
     while numbers := os.read(pipe, 1):
         signal.raise_signal(numbers[0])
         if numbers[0] != signal.SIGINT:  # only that one ends `time.sleep` by itself
-            _kernel.SetEvent(ctypes.c_void_p(sigint_event))
+            with contextlib.suppress(AttributeError):  # the worker then kills a job that sleeps
+                event = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("_PyOS_SigintEvent", ctypes.pythonapi))()
+                _kernel.SetEvent(ctypes.c_void_p(event))

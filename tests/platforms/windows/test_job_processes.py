@@ -8,12 +8,15 @@ pytestmark = needs_windows
 
 START = """
 %load_ext lakeshore
-import atexit, ctypes, faulthandler, os, subprocess, sys, threading, time
+import atexit, ctypes, faulthandler, os, socket, subprocess, sys, threading, time
 from pathlib import Path
 import numpy as np
 from lakeshore import SyncQueue, run
+socket.setdefaulttimeout(0.5)
 os.mkdir("site-packages")
+Path("site-packages/library.py").write_text("import os; open(f'imported by {os.getpid()}', 'w').close()")
 sys.path.append(os.path.abspath("site-packages"))
+import library
 q = SyncQueue("gpu")
 %lakeshore worker start gpu
 """
@@ -28,6 +31,7 @@ def sleep(name):
     finally:
         Path(name + ".cleaned").touch()
 """
+LOG = "''.join(item.get('text', '') for item in q.logs(job))"
 RESULT = "q.result(job, timeout=200)"
 
 
@@ -79,9 +83,23 @@ def test_output_and_large_values_arrive(kernel):
     lines = ("print('é 数')", "os.system('echo program')", "run.progress(1, 2)", "yield 1", "yield data")
     result_of(kernel, *lines, "print('x' * 2**21)", "print('last')")
     assert kernel.literal("list(q.stream(job)) == [1, data]") is True
-    log = kernel.literal("''.join(item.get('text', '') for item in q.logs(job))")
+    log = kernel.literal(LOG)
     assert log.startswith("é 数\nprogram")
     assert log.endswith("x\nlast\n")
+
+
+def test_a_job_has_no_terminal(kernel):
+    assert result_of(kernel, "return sys.stdin.isatty(), sys.stdin.read()") == (False, "")
+
+
+@pytest.mark.parametrize(("is_utf8", "shown"), [("0", "\\u6570"), ("1", "数")])
+def test_a_program_prints_any_character(kernel, is_utf8, shown):
+    kernel.ok(f"os.environ['PYTHONUTF8'] = {is_utf8!r}")
+    try:
+        assert result_of(kernel, "return subprocess.call([sys.executable, '-c', 'print(chr(0x6570))'])") == 0
+    finally:
+        kernel.ok("del os.environ['PYTHONUTF8']")
+    assert kernel.literal(LOG).strip() == shown
 
 
 def test_a_job_ends_as_a_script_does(kernel):
@@ -141,13 +159,11 @@ def test_a_job_that_should_resume_runs_without_snapshots(kernel):
 
 
 def test_an_idle_process_imports_the_libraries_of_the_notebook(kernel):
-    site = kernel.folder / "site-packages"
-    (site / "library.py").write_text("import os\nopen(f'imported by {os.getpid()}', 'w').close()")
-    kernel.ok("import library")
     earlier = [kernel.literal("os.getpid()"), result_of(kernel, "return library.os.getpid()")]
 
     def spares():
-        return {int(file.name.split()[-1]) for file in kernel.folder.glob("imported by *")} - {*earlier}
+        pids = {int(file.name.split()[-1]) for file in kernel.folder.glob("imported by *")} - {*earlier}
+        return {pid for pid in pids if is_running(kernel, pid)}  # the others have run earlier jobs
 
     wait_until(spares, kernel.timeout)
     waiting = spares()

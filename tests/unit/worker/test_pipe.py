@@ -1,5 +1,6 @@
 """Messages between a worker and its child process arrive whole and in order."""
 
+import contextlib
 import socket
 import threading
 
@@ -64,6 +65,19 @@ def test_the_rest_is_read_after_the_other_end_closed():
         inbox = pipe.Inbox(here)
         inbox.receive_rest()
         assert [message[0] for message in inbox.take()] == ["last"]
+
+
+def test_a_child_ignores_the_default_timeout_of_sockets():
+    socket.setdefaulttimeout(0.01)
+    try:
+        spawned = Spawned()
+    finally:
+        socket.setdefaulttimeout(None)
+    with contextlib.closing(spawned):
+        pipe.send(spawned.socket, ["start", []])
+        inbox = pipe.Inbox(spawned.socket)
+        assert inbox.receive()
+        assert inbox.take() == [["may fork", False]]
 
 
 def test_an_unused_child_is_ended():
