@@ -91,7 +91,7 @@ def test_submit_runs_on_the_kernels_worker_with_a_live_panel(k):
             break
     (k.folder / "go").touch()
     assert 0 < float(k.ok("SyncQueue('gpu').result(job, timeout=120)")) < 4
-    assert k.ok("'training_loss' in SyncQueue('gpu').table(job)") == "True"
+    assert 0 < float(k.ok("float(SyncQueue('gpu').table(job)['loss'].iloc[0])")) < 4
     k.ok("%lakeshore worker stop")
 
 

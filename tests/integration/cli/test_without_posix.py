@@ -78,16 +78,21 @@ def refusal(call):
 use(q)
 use(SyncQueue("gpu", dispatch=HttpDispatch(sys.argv[1])))
 
+
+def fit():
+    yield {"loss": 0.125}
+
+
+with q.worker():
+    q.result(job := q.submit(thunk(fit)))
+# A notebook's worker starts processes, which only the tests under Wine can do as on Windows.
 shell.run_line_magic("load_ext", "lakeshore")
-shell.run_line_magic("lakeshore", "worker start gpu")
-cell = "def fit():\\n    yield {'loss': 0.125}\\n\\njob = fit()"
-shell.run_cell_magic("lakeshore", "submit gpu --wait", cell)
-for line in ("ls", "worker status", "worker stop gpu"):
+shell.run_cell_magic("lakeshore", "submit gpu", "def wait():\\n    pass\\n\\nwait()")
+for line in (f"stream {job}", "ls", "cancel --all --queue gpu", "worker status"):
     shell.run_line_magic("lakeshore", line)
 for words in ("ls", "workers", "doctor", "backup copy.sqlite"):
     assert command(words.split()) == 0, words
 
-assert "WSL" in refusal(lambda: q.worker(isolation="process"))
 for line in ("worker start gpu --process", "worker start gpu --detach"):
     shell.run_cell(f"%lakeshore {line}")
 shell.run_cell("%%lakeshore run other\\nx = 1")
