@@ -3,8 +3,8 @@
 python benchmarks/first_job.py [--rounds N] [--workers KIND ...] [--release COMMIT]
 
 Each notebook imports PyTorch, and submits jobs that take one training step. "First" is a worker's first job,
-after the user has taken LEAD_SECONDS to write it. "After a pause" follows a minute without a job, when the
-worker has replaced its process. A last sweep counts the loads of a model that `run.once` keeps.
+after the user has taken LEAD_SECONDS to write it. "After a pause" follows a minute without a job.
+A last sweep counts the loads of a model that `run.once` keeps.
 """
 
 from __future__ import annotations
@@ -88,14 +88,14 @@ class Notebook:
 
 
 @contextlib.contextmanager
-def notebook(package: Path, worker: str) -> Iterator[Notebook]:
+def notebook(package: Path, worker: str, set_up: str = SET_UP) -> Iterator[Notebook]:
     with tempfile.TemporaryDirectory() as top:
         env = {**os.environ, "LAKESHORE_HOME": f"{top}/home", "PYTHONPATH": str(package)}
         manager, client = start_new_kernel(cwd=top, env=env, stderr=subprocess.DEVNULL)
         try:
             started = Notebook(client, Path(top), is_automatic=not WORKERS[worker])
             started.run(f"%load_ext lakeshore\n{WORKERS[worker]}")
-            started.run(SET_UP)
+            started.run(set_up)
             yield started
         finally:
             client.stop_channels()

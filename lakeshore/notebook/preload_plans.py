@@ -24,13 +24,6 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.store_names import store_of
 from lakeshore.worker.spares import plan as plans
 
-_OF_EVERY_CALL: Final = (
-    "lakeshore.cells.call_settings.job",
-    "lakeshore.functions.project.loader",
-    "lakeshore.shipping.moved_paths",
-)
-"""The modules of lakeshore that a child would import for its first call."""
-
 _PID: Final = os.getpid()  # a forked process must not remove the files
 
 _planes: Final[weakref.WeakValueDictionary[Path, Plane]] = weakref.WeakValueDictionary()
@@ -75,7 +68,7 @@ def _write(path: Path, plane: Plane, folder: str) -> None:
 
         file = file_of_variables(get_ipython(), plane)
     conditions = plans.Conditions("", file, folder, this_process())
-    modules = [*plans.loaded_modules(list(sys.modules), libraries), *_OF_EVERY_CALL]
+    modules = plans.loaded_modules(list(sys.modules), libraries)
     packed = plans.Plan(conditions, libraries, modules).packed()
     if packed != _written.get(path):
         posix.write_atomically(path, packed, suffix=f".{os.getpid()}")

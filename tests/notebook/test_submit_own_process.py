@@ -9,6 +9,7 @@ import sys
 import zipfile
 
 import pytest
+from support.editable import write
 from support.processes import alive
 from support.submitting import Submitter
 from support.waiting import wait_until
@@ -102,6 +103,16 @@ def test_a_variable_from_before_the_workers_start_can_be_removed(tmp_path):
     with contextlib.closing(Submitter(tmp_path, "started below")) as nb:
         nb.enter({}, "%env FOLD=1", "%lakeshore worker start q", "del os.environ['FOLD']")
         assert nb.call("(lambda: os.environ.get('FOLD'))()") is None
+
+
+def test_a_job_finds_the_packages_that_the_kernel_has_added_since_the_workers_start(nb):
+    nb.enter({}, "def version(): return added.VERSION")
+    nb.call("abs(1)")
+    packages = nb.root / "other" / "site-packages"
+    write(packages / "added.py", "VERSION = 3")
+    write(packages / "added-3.dist-info" / "METADATA", "Metadata-Version: 2.1\nName: added\nVersion: 3\n")
+    nb.ok(f"sys.path.append({str(packages)!r})", "import added")
+    assert nb.call("version()") == 3
 
 
 @pytest.mark.parametrize("start", ["in_pool", "in_thread"])

@@ -13,7 +13,6 @@ from collections import deque
 from pathlib import Path
 from typing import Any
 
-from lakeshore.functions.project.in_process import foreign
 from lakeshore.planes.place import machine_id
 from lakeshore.worker.children import pipe
 from lakeshore.worker.options import Rules
@@ -23,7 +22,6 @@ from lakeshore.worker.spares import imports, plan
 def _do_common_work() -> None:
     """Fill the caches that each fork would otherwise fill, which takes longer than a short job."""
     from lakeshore.tracking import accesses
-    from lakeshore.worker.reporting import stack_samples  # noqa: F401
 
     with contextlib.suppress(Exception):  # each job then meets the error itself
         machine_id()
@@ -89,7 +87,9 @@ class Spare:
             os._exit(1)
         sys.stdout.flush()  # the notebook has shown that output, and no job must repeat it
         sys.stderr.flush()
-        foreign.record()
+        from lakeshore.functions.project.in_process import foreign  # other children do not need it
+
+        foreign.record()  # so that a job notices an edit of what a library has imported
         gc.freeze()  # otherwise each job's collections would examine these objects, and copy their pages
         if library != plan.OURS:
             pipe.send(self._socket, ["imported", library])

@@ -25,7 +25,12 @@ from lakeshore.worker.spares.plan import OURS, Conditions, Plan, library_of
 
 KEPT_SECONDS: Final = 3600.0
 """How long a plan holds. After that, the worker gives the memory of the libraries back."""
-_NOTHING: Final = Plan(Conditions("", None, ""), [], [])
+_OF_EVERY_CALL: Final = (
+    "cells.call_settings.job",
+    "functions.project.loader",
+    "worker.reporting.stack_samples",
+)
+_NOTHING: Final = Plan(Conditions("", None, ""), [], [f"{OURS}.{name}" for name in _OF_EVERY_CALL])
 
 
 class _Spare:
@@ -43,6 +48,7 @@ class _Spare:
 
     def __init__(self, child: ChildProcess) -> None:
         self.child = child
+        self.packages = _package_folders()
         self.plan: Plan | None = None
         self.asked: set[str] = set()
         self.libraries: set[str] = set()
@@ -194,14 +200,15 @@ class Supply:
             spare.read()
             if not spare.child.alive():
                 self._drop(has_failed=True)
-            elif spare.libraries and spare.plan is not self._plan and not self._may_go_on(spare):
+            elif spare.packages != _package_folders() or not self._may_go_on(spare):
                 self._drop()
         if self._spare is None:
             self._spare = _Spare(self._start())
         return self._spare
 
     def _may_go_on(self, spare: _Spare) -> bool:
-        assert spare.plan is not None
+        if not spare.libraries or spare.plan is None or spare.plan is self._plan:
+            return True
         old, new = spare.plan.conditions, self._plan.conditions
         if not spare.libraries.issubset(self._plan.libraries) or old.folder != new.folder:
             return False
@@ -255,6 +262,11 @@ class Supply:
             if FileVersion.of(status) != self._file_version:
                 self._file_version = FileVersion.of(status)
                 self._adopt(plans.unpacked(self._file.read_bytes()), status.st_mtime)
+
+
+def _package_folders() -> list[str]:
+    """Return the part of the import path that a job does not bring itself. A kernel may add to it."""
+    return [entry for entry in sys.path if str(entry).endswith("-packages")]
 
 
 def _before_any(names: list[str], ends: Collection[str]) -> list[str]:
