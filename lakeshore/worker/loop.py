@@ -196,6 +196,8 @@ class Worker:
     ----------
     drain_requested : bool
         Whether `drain` has been called, by a signal handler or from another thread.
+    has_runner : Event
+        Is set once an inline slot is ready, and has started its spare.
     """
 
     _process: os_process.ProcessToken
@@ -268,6 +270,7 @@ class Worker:
         ids = [self.id, *(f"{self.id}.{n}" for n in range(1, options.concurrency))]
         self.slots = [Slot(shared, id, is_automatic=self.rules.is_automatic) for id in ids]
         self.drain_requested = False
+        self.has_runner = threading.Event()
         self._draining_since: float | None = None
         self._at_once = False
         self._error: BaseException | None = None
@@ -434,11 +437,10 @@ class Worker:
             from lakeshore.worker.inline import InlineRunner
 
             make_runner = partial(self._child_runner, slot.keeper)
-            slot.work(
-                InlineRunner(
-                    self.plane, self.rules, self.flusher, make_runner, tee=self.tee, once=self.options.once
-                )
-            )
+            once = self.options.once
+            inline = InlineRunner(self.plane, self.rules, self.flusher, make_runner, tee=self.tee, once=once)
+            self.has_runner.set()
+            slot.work(inline)
 
     def _identify(self) -> None:
         """Ask the control plane whether this is a personal worker, which may trust its owner's pickles."""

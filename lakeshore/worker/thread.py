@@ -30,6 +30,7 @@ EXIT_WAIT: Final = 1.0
 """Seconds to wait for a stopped job at interpreter exit, before the job is released anyway."""
 
 _JOIN_EVERY: Final = 0.1
+_HEAD_START: Final = 0.1
 _log = logging.getLogger("lakeshore.worker")
 
 
@@ -116,6 +117,8 @@ class WorkerThread:
         if self._thread.ident is None:
             _running.add(self)
             self._thread.start()
+            if shell() is not None:  # its spare then starts while the cell goes on, instead of after that
+                self._worker.has_runner.wait(_HEAD_START)
         return self
 
     def stop(self, drain: bool = True, timeout: float | None = None) -> bool:
