@@ -6,8 +6,8 @@ import re
 from types import CodeType
 from typing import Any, Final, Protocol
 
-from lakeshore.analysis.bytecode import all_codes, identifiers, suspends
-from lakeshore.analysis.mentions import Mentions
+from lakeshore.analysis.bytecode import identifiers, suspends
+from lakeshore.analysis.mentions import words_reached
 from lakeshore.analysis.parsing import WORD, compile_source
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.patching import tolerating
@@ -52,19 +52,13 @@ def _names_seed(source: str, namespace: dict[str, Any]) -> bool:
     """Return whether a cell, or the user's code that it leads to, has the word "seed"."""
     if "seed" in source.lower():
         return True
-    found = Mentions()
     with tolerating("find out whether a job sets a seed"):
-        code = compile_source(source.encode(errors="replace"))
-        if code is None:  # it has a magic, or awaits
-            found.add_values(namespace.get(word) for word in dict.fromkeys(WORD.findall(source)))
-        for each in () if code is None else all_codes(code):
-            found.add_statement(each, namespace)
-    if any("seed" in name.lower() for name in found.names | found.words):
-        return True
-    with tolerating("find out whether a job sets a seed"):
-        return any(
-            b"seed" in text.lower() for text in _unloaded_sources(found.words | {*WORD.findall(source)})
-        )
+        code = compile_source(source.encode(errors="replace"))  # None if it has a magic, or awaits
+        own = set(WORD.findall(source))
+        words = words_reached(code, own if code is None else (), namespace)
+        if any("seed" in word.lower() for word in words):
+            return True
+        return any(b"seed" in text.lower() for text in _unloaded_sources(words | own))
     return False
 
 
