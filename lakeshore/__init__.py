@@ -72,7 +72,7 @@ if "joblib" in sys.modules:
 
 def load_ipython_extension(ipython: Any) -> None:
     """Register ``%%lakeshore`` and ``%lakeshore``. IPython calls this for ``%load_ext lakeshore``."""
-    with import_module("lakeshore.base.large_imports").importing():
+    with import_module("lakeshore.base.start_up").collector_paused():
         extension = import_module("lakeshore.magics.extension")
     extension.load(ipython)
 

@@ -40,22 +40,18 @@ def own_gate() -> Gate | None:
 
 
 class postponed:
-    """A context manager that raises an interrupt after the block instead of within it.
+    """A context manager that raises an interrupt after the block instead of within it."""
 
-    With ``is_held=False``, it lets interrupts into a part of such a block.
-    """
+    __slots__ = ("_gate", "_was_held")
 
-    __slots__ = ("_gate", "_is_held", "_was_held")
-
-    def __init__(self, *, is_held: bool = True) -> None:
+    def __init__(self) -> None:
         self._gate = own_gate()
-        self._is_held = is_held
         self._was_held = self._gate is not None and self._gate.is_held
 
     def __enter__(self) -> None:
         if self._gate is not None:
             try:
-                self._gate.hold(self._is_held)
+                self._gate.hold(True)
             except KeyboardInterrupt:
                 self._gate.is_held = self._was_held
                 raise

@@ -150,3 +150,22 @@ def private_folder(name: str) -> Path:
             "again."
         )
     return folder
+
+
+def lock_if_free(file: int | IO[Any]) -> bool:
+    """Lock a file with `fcntl.flock`, or return False if it is locked. Without locks, raise `OSError`."""
+    import fcntl  # Windows lacks it
+
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def read_file(path: str) -> bytes | None:
+    """Return the content of a file, or None if it cannot be read."""
+    try:
+        return Path(path).read_bytes()
+    except OSError:
+        return None

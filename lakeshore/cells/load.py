@@ -31,10 +31,9 @@ from lakeshore.cells.settings import process_settings
 from lakeshore.cells.stored import Stored, parcel_in
 from lakeshore.errors import DispatchError, PickleRefused, UnpackError
 from lakeshore.functions.transport import check_runtime
-from lakeshore.operations.kept_variables import has_only_snapshots
 from lakeshore.operations.saving import may_have_snapshots
 from lakeshore.operations.stored import Ending
-from lakeshore.operations.summary import is_resumable_call
+from lakeshore.operations.summary import has_only_snapshots, is_resumable_call
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import check_variables

@@ -16,7 +16,7 @@ from IPython.core.error import UsageError
 from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_local_scope, no_var_expand
 
 from lakeshore import settings
-from lakeshore.base.large_imports import importing
+from lakeshore.base.start_up import collector_paused
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.debugging import restore_debugger, watch_debugger
 from lakeshore.errors import Detached, LakeshoreError
@@ -103,7 +103,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def _submit(self, options: argparse.Namespace, header: str, body: str, text: str) -> None:
         __tracebackhide__ = True
-        with importing():
+        with collector_paused():
             from lakeshore.notebook.space import warn_if_low
             from lakeshore.notebook.submit.command import submit
 
@@ -129,7 +129,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
             # The whole notebook is already a job, so a submitted cell would wait for its own worker.
             return self._run_here(body)
         _start_worker_early(options)
-        with importing():
+        with collector_paused():
             from lakeshore.cell_jobs.client.command import Run
 
         number = self._cell_number(body)

@@ -19,8 +19,8 @@ from IPython.core.error import UsageError
 
 from lakeshore import settings
 from lakeshore.base import hooks, posix
-from lakeshore.base.large_imports import importing
 from lakeshore.base.short_ids import shorten_ids
+from lakeshore.base.start_up import collector_paused
 from lakeshore.base.text import first_line, plural, visible
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.magics import commands
@@ -381,7 +381,7 @@ class LineCommands:
         return delete(self.shell, options, plane, ids)
 
     def _worker(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
-        with importing():
+        with collector_paused():
             from lakeshore.notebook import kernel_workers, member_workers
 
         if options.action == "start":
@@ -393,7 +393,7 @@ class LineCommands:
                 return None
             known = {each.name for each in fields(kernel_workers.Options)}
             wanted = {name: value for name, value in vars(options).items() if name in known}
-            with importing():  # the store, the widgets and the code that runs a job
+            with collector_paused():  # the store, the widgets and the code that runs a job
                 started = kernel_workers.start(plane, options.queue, **wanted)
             if difference := kernel_workers.difference(started, kernel_workers.Options(**wanted)):
                 say([difference])

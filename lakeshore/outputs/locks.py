@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from lakeshore.base import posix
+
 _FIRST_PAUSE: Final = 0.0005
 _LONGEST_PAUSE: Final = 0.05
 
@@ -38,13 +40,7 @@ if sys.platform == "win32":
 else:
     import fcntl
 
-    def try_lock(file: BinaryIO) -> bool:
-        """Lock a file, or return False if it is locked. A file system without locks raises `OSError`."""
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return False
-        return True
+    try_lock = posix.lock_if_free
 
     def release(file: BinaryIO) -> None:
         """Unlock and close a file. Closing is not enough, since a forked process may have it open too."""

@@ -107,14 +107,10 @@ class OwnerFolder:
 
     def free(self, store: str, deleted_among: Callable[[set[str]], set[str]], *, dry_run: bool) -> Freed:
         """Delete the unchanged files of deleted jobs, and the spare copies, unless a job is running here."""
-        import fcntl
-
         records = list(filter(None, map(_read, self._jobs.iterdir())))
         deleted = deleted_among({record.job for record in records if record.store == store})
         with (self.path / "lock").open("a+") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
+            if not posix.lock_if_free(lock):
                 return Freed(0, [])
             spent = {path for record in records if record.job in deleted for path in self._left_by(record)}
             spent -= {

@@ -155,15 +155,10 @@ def try_lock(descriptor: int, *, if_unsupported: bool) -> bool:
     """Try to lock a file without waiting. Return `if_unsupported` if its file system has no locks."""
     if sys.platform == "win32":
         return if_unsupported
-    import fcntl
-
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
+        return posix.lock_if_free(descriptor)
     except OSError:
         return if_unsupported
-    return True
 
 
 def sync(path: Path, *, flushes_drive: bool = True) -> None:

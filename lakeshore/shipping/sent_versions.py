@@ -11,6 +11,7 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
 from types import CodeType, ModuleType
 
+from lakeshore.base.posix import read_file
 from lakeshore.shipping.job_imports import show_source
 from lakeshore.shipping.manifest import SentModule
 from lakeshore.tracking import accesses
@@ -55,7 +56,7 @@ class SentFinder:
             return spec or ModuleSpec(name, None, is_package=True)
         if spec is not None and spec.origin is not None and Path(spec.origin).name == Path(file).name:
             file = spec.origin
-        if content_of(file) != source:
+        if read_file(file) != source:
             if self._was_written_meanwhile(file):
                 if target is not None:
                     return spec
@@ -74,11 +75,3 @@ class SentFinder:
             return Path(file).stat().st_mtime >= self._started_at
         except OSError:
             return False
-
-
-def content_of(file: str) -> bytes | None:
-    """Return the content of a file, or None if it cannot be read."""
-    try:
-        return Path(file).read_bytes()
-    except OSError:
-        return None

@@ -11,7 +11,7 @@ import time
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from lakeshore.base import own_code
+from lakeshore.base import own_code, posix
 from lakeshore.base.locks import Lock
 from lakeshore.base.text import duration
 from lakeshore.errors import PlaneUnavailable
@@ -120,7 +120,7 @@ class Detached:
         is_needed = True
         with contextlib.suppress(PlaneUnavailable):
             is_needed = capabilities(worker.plane).has_jobs_for(worker.id, worker.queue.name)
-        if is_needed and not worker.drain_requested and record.lock(self._descriptor):
+        if is_needed and not worker.drain_requested and posix.lock_if_free(self._descriptor):
             self._busy_at = time.monotonic()
         else:
             reason = "an upgrade of lakeshore" if is_outdated else f"{duration(idle)} without a job"

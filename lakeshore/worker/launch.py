@@ -218,7 +218,7 @@ class Launch:
     def _reserved(self) -> Iterator[_Files | None]:
         """Lock the record and count this start. The lock stays with a worker that inherits the descriptor."""
         with _opened(self.path, os.O_RDWR) as descriptor:
-            if not record.lock(descriptor):
+            if not posix.lock_if_free(descriptor):
                 yield None
                 return
             before = record.read(descriptor)

@@ -112,15 +112,6 @@ def _place(plane: Plane) -> tuple[Path, str]:
     return Path(f"{own.path.resolve()}-workers"), short_id(own.variables()["LAKESHORE_NAMESPACE"])
 
 
-def lock(descriptor: int) -> bool:
-    """Lock a record without blocking. Return False if another process holds the lock."""
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
-
-
 def unlock(descriptor: int) -> None:
     """Unlock a record, so that another worker can be started."""
     fcntl.flock(descriptor, fcntl.LOCK_UN)

@@ -38,7 +38,6 @@ class Role(enum.Enum):
     DEVICE = "The immutable name of a device."
     TABLE = "A data frame, whose ``columns`` can be used as subscripts."
     COLUMN = "A column of a data frame."
-    FIGURE = "A figure."
     PROGRESS_BAR = "A progress bar."
     BOOSTER = "A model of boosted trees, whose pickle lacks its random state."
 

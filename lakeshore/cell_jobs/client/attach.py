@@ -43,7 +43,6 @@ class Attachment:
         self._jobs = session_of(shell).jobs
         self._options = options
         self._plane = plane
-        self._queue = queue
         self._listings = Listings(plane, queue)
         self._answers: dict[str, bool] = {}
         """Whether to cancel each job that the user was asked about."""

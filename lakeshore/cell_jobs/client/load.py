@@ -15,8 +15,7 @@ from lakeshore.cell_jobs.variables import load_into, require_consent
 from lakeshore.notebook.selection import find_sweep
 from lakeshore.notebook.tables import say
 from lakeshore.notebook.waiting import after_waiting, last_save, wait_with_workers
-from lakeshore.operations.kept_variables import has_only_snapshots
-from lakeshore.operations.summary import name_of
+from lakeshore.operations.summary import has_only_snapshots, name_of
 from lakeshore.planes.contract import Plane
 
 

@@ -72,7 +72,6 @@ class Status:
         self._jobs = session_of(shell).jobs
         self._jobs.note_page(id, page_id(shell))
         self._reopened_view: ReopenedView | None = None
-        self._created_at = time.monotonic()
         self._is_detached = False
         self._is_followed = True
         self._quiet = Quiet()

@@ -69,7 +69,6 @@ class GridRun:
         self._cell = cell
         self._options = options
         self._plane = plane
-        self._queue = queue
         _import_generators(cell.code.imports)
         self._grid = Grid(shell, cell.code, options.grid)
         self._reuse = Reuse(shell, plane, queue)

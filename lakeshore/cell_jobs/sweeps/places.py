@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, MutableMapping
-from typing import Any, Final
+from typing import Any
 
 from lakeshore.analysis.top_values import Path, name_of
 from lakeshore.base.text import nearest
 from lakeshore.cells.parameters import attributes_of
-
-_ABSENT: Final = object()
 
 
 class NoSuchPart(LookupError):

@@ -17,7 +17,7 @@ from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.processes.identity import this_process
 from lakeshore.base.text import first_line
 from lakeshore.cells.call_settings import log_handlers, records, replay, values, variables, warning_filters
-from lakeshore.cells.call_settings.alike import ALIKE
+from lakeshore.cells.call_settings.features import ALIKE
 from lakeshore.cells.call_settings.records import Value
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.settings.configurations import CONFIGURATIONS

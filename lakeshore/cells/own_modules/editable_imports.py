@@ -13,12 +13,13 @@ import time
 from collections.abc import Iterator, Mapping
 
 from lakeshore.analysis.editable import adopt, loaded_editable_modules
+from lakeshore.base.posix import read_file
 from lakeshore.base.text import some
 from lakeshore.cells import shell
 from lakeshore.errors import TransportError
 from lakeshore.functions.project.module_versions import Version, record_versions, recorded_versions, stamp_of
 from lakeshore.shipping.manifest import SentModule
-from lakeshore.shipping.sent_versions import SentFinder, SentLoader, content_of
+from lakeshore.shipping.sent_versions import SentFinder, SentLoader
 from lakeshore.worker.children.outdated import OutdatedProcess
 
 
@@ -67,7 +68,7 @@ def _is_outdated(version: Version, sent: SentModule | None, *, is_near: bool) ->
     may_differ_from_file = is_near and isinstance(version.spec.loader, SentLoader)
     if version.stamp == stamp_of(version.file) and not may_differ_from_file:
         return False
-    return version.source is None or version.source != content_of(version.file)
+    return version.source is None or version.source != read_file(version.file)
 
 
 def _reload(outdated: Mapping[str, Version]) -> None:

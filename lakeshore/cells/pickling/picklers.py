@@ -31,6 +31,7 @@ from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import (
     MAIN_MODULES,
     find_own,
+    is_global,
     is_own,
     loaded_class,
     names_installed_module,
@@ -329,7 +330,7 @@ class VariablePickler(Pickler):
         if not is_notebooks and reference_of(function) is not None and not is_replacement(function):
             if not running.is_named_copy(function.__module__):
                 return super().reducer_override(function)
-            if _is_global(function):
+            if is_global(function):
                 return NotImplemented
         self.by_value.add(id(function))
         names: Any = function.__globals__
@@ -359,7 +360,7 @@ class VariablePickler(Pickler):
     def _reduce_class(self, cls: type) -> Any:
         if self.table.reduce_class is not None and (of_job := self.table.reduce_class(cls)):
             return of_job
-        if running.is_named_copy(cls.__module__) and _is_global(cls):
+        if running.is_named_copy(cls.__module__) and is_global(cls):
             return NotImplemented  # a job makes cloudpickle copy them, for the processes that it starts
         if _is_renamed(cls):
             return rebuild.module_global, (cls.__module__, cls.__name__, type(cls).__name__)
@@ -509,14 +510,6 @@ class _Trial(VariablePickler):
         if libraries.is_active_bar(obj) and self.table.reduce_live is None:
             raise Culprit("a progress bar cannot be loaded")
         return super().reducer_override(obj)
-
-
-def _is_global(definition: Any) -> bool:
-    """Return whether `pickle` finds a function or a class under its name."""
-    found: Any = sys.modules[definition.__module__]
-    for name in definition.__qualname__.split("."):
-        found = getattr(found, name, None)
-    return found is definition
 
 
 def _is_renamed(cls: type) -> bool:

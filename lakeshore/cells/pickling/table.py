@@ -9,7 +9,6 @@ import decimal
 import enum
 import fractions
 import functools
-import gc
 import pathlib
 import pickle
 import re
@@ -20,6 +19,7 @@ from itertools import chain, count
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.start_up import collector_paused
 from lakeshore.cells import arrays
 from lakeshore.cells.opened import writers
 from lakeshore.cells.pickling import passes
@@ -45,14 +45,8 @@ def without_collections() -> Iterator[None]:
 
     No cell may run in the block, because the memory of a device is examined only once in it.
     """
-    was_on = gc.isenabled()
-    gc.disable()
-    try:
-        with passes.one_pass():
-            yield
-    finally:
-        if was_on:
-            gc.enable()
+    with collector_paused(), passes.one_pass():
+        yield
 
 
 class Table:

@@ -7,7 +7,6 @@ import functools
 import os
 import sys
 from itertools import takewhile
-from pathlib import Path
 
 from lakeshore.analysis import modules
 from lakeshore.base.file_version import FileVersion
@@ -20,14 +19,6 @@ def stamp_of(path: str) -> FileVersion | None:
     except (OSError, ValueError):
         return None
     return FileVersion.of(status)
-
-
-def read_file(path: str) -> bytes | None:
-    """Return the content of a file, or None if it cannot be read."""
-    try:
-        return Path(path).read_bytes()
-    except OSError:
-        return None
 
 
 def own_path(*, is_first: bool = False) -> tuple[str, ...]:

@@ -20,7 +20,13 @@ from cloudpickle import cloudpickle as engine
 from lakeshore.analysis.bytecode import globals_assigned, identifiers
 from lakeshore.analysis.import_effects import unrepeatable_line
 from lakeshore.analysis.imports import direct_imports
-from lakeshore.analysis.modules import is_installed, is_own_source, loaded_own_modules, namespace_of
+from lakeshore.analysis.modules import (
+    is_global,
+    is_installed,
+    is_own_source,
+    loaded_own_modules,
+    namespace_of,
+)
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.set_up_names import SEEDS
 from lakeshore.base.integrations.libraries import attributes_of
@@ -290,8 +296,5 @@ def _bare_objects_in(module: str) -> Iterator[tuple[object, markers.Place]]:
 
 def _is_defined_by_import(definition: Any) -> bool:
     """Return whether the name of a function or a class means it both here and in a new import."""
-    found: Any = sys.modules[definition.__module__]
-    for name in definition.__qualname__.split("."):
-        found = getattr(found, name, None)
     imported = origin_of(definition.__module__).function_at(definition.__qualname__)
-    return found is definition and imported is definition
+    return is_global(definition) and imported is definition

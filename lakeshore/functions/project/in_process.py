@@ -15,9 +15,10 @@ from typing import Any
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import is_fixed_path, location_of, namespace_of
 from lakeshore.base.file_version import FileVersion, modified_at
+from lakeshore.base.posix import read_file
 from lakeshore.base.text import some
 from lakeshore.functions.project import forwarding, running
-from lakeshore.functions.project.import_path import read_file, stamp_of
+from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.functions.project.job_modules import JobModules
 from lakeshore.functions.project.kept import Imported
 from lakeshore.functions.project.source_loader import PinnedLoader

@@ -22,10 +22,11 @@ from lakeshore.base import hooks
 from lakeshore.base.file_version import modified_at
 from lakeshore.base.integrations.imports import ImportHook
 from lakeshore.base.locks import RLock
+from lakeshore.base.posix import read_file
 from lakeshore.base.processes.identity import this_process
 from lakeshore.functions import pickler
 from lakeshore.functions.project import changes, partial_copies, running, withheld
-from lakeshore.functions.project.import_path import read_file, stamp_of
+from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.functions.project.kept import Imported, Kept
 from lakeshore.functions.project.locations import Locations
 from lakeshore.functions.project.module_places import ABSENT

@@ -19,12 +19,12 @@ from typing import Any, NamedTuple
 from lakeshore.analysis.modules import find_source, is_own, namespace_of
 from lakeshore.analysis.source_scan import is_inert, words_in
 from lakeshore.base.patching import Assigned
+from lakeshore.base.posix import read_file
 from lakeshore.base.processes.identity import this_process
 from lakeshore.functions.project import changes, forwarding, module_origins, running
 from lakeshore.functions.project.fingerprints import remembering
-from lakeshore.functions.project.import_path import read_file
 from lakeshore.functions.project.job_modules import JobModules
-from lakeshore.functions.project.module_origins import current_origin, origin_of, recorded_origins
+from lakeshore.functions.project.module_origins import current_origin, recorded_origins
 from lakeshore.functions.project.record import ModuleSource
 from lakeshore.functions.project.source_loader import PinnedLoader
 from lakeshore.functions.project.sources import dependents
@@ -35,7 +35,7 @@ from lakeshore.shipping.job_imports import show_source
 class _Plan(NamedTuple):
     """Which modules a job shares. It also holds for the next job with the same `basis`, if none has changed.
 
-    `own` are the modules that the job must not share, and `shared` has the state of the other loaded ones.
+    `own` are the modules that the job must not share.
     """
 
     basis: list[object]
@@ -43,7 +43,6 @@ class _Plan(NamedTuple):
     overview: Overview
     loaded: set[str]
     own: set[str]
-    shared: dict[str, object]
 
     def is_current(self) -> bool:
         return self.moment == _moment() and self.overview.is_untouched()
@@ -64,7 +63,6 @@ class ModulesOfThread(JobModules):
         super().__init__(*args)
         self._is_submitter = self.project.get("submitter") == this_process()
         self._own: set[str] = set()  # the modules that the job must not share
-        self._plan: _Plan | None = None
         # A script may well use the globals of a package to talk to its own threads.
         self._compares_state = "surroundings" in self.project or not self._is_submitter
 
@@ -77,7 +75,6 @@ class ModulesOfThread(JobModules):
         if plan is None or plan.basis != self._basis() or not plan.is_current():
             with remembering({}):
                 plan = _last_plan = self._make_plan()
-        self._plan = plan
         self._own = plan.own
         self.kept.drop(self.kept.importing(plan.own - self.kept.modules.keys()))
         again = (plan.own & self.bundle.needed & (plan.loaded | self.kept.spent)) - self.kept.modules.keys()
@@ -97,9 +94,8 @@ class ModulesOfThread(JobModules):
         differing.update(name for name in modules.keys() - copied - loaded if not self._can_import(name))
         own = dependents(differing | copied | self.kept.modules.keys(), modules) - copied
         own |= self._unshared_among(modules.keys() - copied - own)
-        states = {name: _state_of(name) for name in filter(_is_recordable, loaded)}
-        shared = {name: states[name] for name in states.keys() - own}
-        return _Plan(basis, moment, changes.overview_of(states), loaded, own, shared)
+        states = {name: changes.state_of(name) for name in filter(_is_recordable, loaded)}
+        return _Plan(basis, moment, changes.overview_of(states), loaded, own)
 
     def _can_share(self, name: str) -> bool:
         """Return whether a loaded module is what the submitter had, and the call does not assign to it."""
@@ -241,7 +237,3 @@ def _is_recordable(name: str) -> bool:
 
 def _is_file(file: str | None, version: ModuleSource) -> bool:
     return not version.source if file is None else file.replace(os.sep, "/") == version.file
-
-
-def _state_of(name: str) -> object:
-    return _is_recordable(name) and (origin_of(name).source, changes.state_of(name).digest)

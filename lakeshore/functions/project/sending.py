@@ -12,11 +12,12 @@ from lakeshore import wire
 from lakeshore.analysis.bytecode import string_literals
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.source_scan import strings_in
+from lakeshore.base.posix import read_file
 from lakeshore.base.processes.identity import this_process
 from lakeshore.functions import transport
 from lakeshore.functions.project import preloads, surroundings
 from lakeshore.functions.project.fingerprints import Known, remembering
-from lakeshore.functions.project.import_path import has_entry, own_path, read_file
+from lakeshore.functions.project.import_path import has_entry, own_path
 from lakeshore.functions.project.mentions import parts_of, strings_among
 from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.project.record import Project, Stored

@@ -8,7 +8,8 @@ from collections.abc import Callable
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from types import CodeType, ModuleType
 
-from lakeshore.functions.project.import_path import read_file, stamp_of
+from lakeshore.base.posix import read_file
+from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.shipping.moved_values import moved_code
 
 

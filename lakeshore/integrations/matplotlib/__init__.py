@@ -1,9 +1,8 @@
 """A worker has no screen, and matplotlib keeps its settings and open figures outside all variables."""
 
-from lakeshore.base.integrations.facts import Integration, Role
+from lakeshore.base.integrations.facts import Integration
 
 INTEGRATION = Integration(
-    classes={Role.FIGURE: "matplotlib.figure:Figure"},
     untracked=r"matplotlib\..*rcParams",
     carried_calls=r"matplotlib\.(pyplot|rc|style|use)|pylab\.|matplotlib_inline\.",
     resumable_calls=r"matplotlib\.",

@@ -5,7 +5,7 @@ import warnings
 from collections.abc import Iterator
 from typing import Any, Final
 
-from lakeshore.cells.call_settings.alike import ALIKE
+from lakeshore.cells.call_settings.features import ALIKE
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.cells.settings.process_settings import is_equal
 

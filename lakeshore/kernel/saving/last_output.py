@@ -6,7 +6,6 @@ If the program has ended meanwhile, ``spawn.read_nonblocking`` reports the end a
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from types import ModuleType
@@ -14,6 +13,7 @@ from typing import Any
 
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import Patches
+from lakeshore.worker.patches.wrappers import around
 
 
 def reading_to_the_end() -> AbstractContextManager[None]:
@@ -22,14 +22,10 @@ def reading_to_the_end() -> AbstractContextManager[None]:
 
 
 def _patch_pexpect(patches: Patches, module: ModuleType) -> None:
-    def reading_again(original: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(original)
-        def read_nonblocking(child: Any, *args: Any, **kwargs: Any) -> Any:
-            try:
-                return original(child, *args, **kwargs)
-            except module.EOF:
-                return original(child, *args, **kwargs)
+    def read_again(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        try:
+            return original(*args, **kwargs)
+        except module.EOF:
+            return original(*args, **kwargs)
 
-        return read_nonblocking
-
-    patches.add(lambda: module.spawn, "read_nonblocking", reading_again)
+    patches.add(lambda: module.spawn, "read_nonblocking", around(read_again))

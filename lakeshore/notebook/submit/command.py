@@ -27,7 +27,7 @@ from lakeshore import settings, wire
 from lakeshore.analysis.parsing import future_flags
 from lakeshore.analysis.scopes import as_module, awaits, loads, yields
 from lakeshore.base import hooks, posix
-from lakeshore.base.large_imports import importing
+from lakeshore.base.start_up import collector_paused
 from lakeshore.base.text import age, size, timestamp
 from lakeshore.cells.call_settings.rank_seeds import seeded_states
 from lakeshore.cells.call_settings.sender import variables_digest
@@ -625,7 +625,7 @@ def _show(
 ) -> Any:
     """Print the hints, and show the panel of the jobs."""
     # Imported lazily, so that `--quiet` does not load the renderers.
-    with importing():
+    with collector_paused():
         from lakeshore.notebook.panels.live_panel import show_jobs
 
     lines = [*plan.hints, variables_hint(plan, ids[0], options), _id_hint(plane, first)]

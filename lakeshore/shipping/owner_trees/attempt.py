@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, NamedTuple
 
+from lakeshore.base.posix import lock_if_free
 from lakeshore.outputs import rows
 from lakeshore.outputs.location import hashed
 from lakeshore.outputs.owner_folders import OwnerFolder
@@ -68,7 +69,7 @@ class Attempt:
 
     def _finish_if_killed(self, file: Path) -> None:
         with file.open("r+") as claim:
-            if not _is_only_holder(claim):
+            if not lock_if_free(claim):
                 return
             job = PlacedJob.read(self.area, file.name)
             if job is not None and not is_this_machine(job.machine):  # its locks may not be visible here
@@ -161,7 +162,7 @@ class Attempt:
         job = tree.job
         with self._claim as claim:
             try:
-                if not _is_only_holder(claim):
+                if not lock_if_free(claim):
                     job.record.changes = tree.changes()
                     return Ending({name: job.own / name for name in _files_of(job)}, {}, [])
                 ending = self._finish(tree, has_succeeded=has_succeeded)
@@ -218,14 +219,6 @@ class Attempt:
         discard(job.path)
         if job.record.changes:  # this tells a requeued job from one that a worker of 0.5.0 has started
             job.path.mkdir()
-
-
-def _is_only_holder(claim: IO[str]) -> bool:
-    try:
-        fcntl.flock(claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 def _files_of(job: PlacedJob) -> list[str]:

@@ -17,6 +17,7 @@ from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
 
 from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, thunk, wire
+from lakeshore.base import posix
 from lakeshore.notebook import detached_workers, kernel_workers
 from lakeshore.planes.default import open_postgres, set_default_plane
 from lakeshore.planes.place import environment_id
@@ -192,7 +193,7 @@ def test_a_start_leaves_the_lock_to_a_worker_in_another_container(plane):
     path = record.path_of(plane, "q", environment_id())
     write_record(path, 2**30)  # no process of this container has that pid
     with path.open("rb") as file:
-        assert record.lock(file.fileno())
+        assert posix.lock_if_free(file.fileno())
         assert not detached_workers.ensure(plane, "q")
 
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from lakeshore import Dispatch, daemon
+from lakeshore.base import posix
 from lakeshore.worker import launch, record
 from lakeshore.worker.launch import Daemon
 
@@ -84,6 +85,6 @@ def test_failed_starts_pause_only_their_own_environment(failing):
 
 def test_a_locked_record_is_left_alone(failing):
     with failing.path.open("w") as file:
-        assert record.lock(file.fileno())
+        assert posix.lock_if_free(file.fileno())
         assert failing.start_child() is None and not failing.start_orphan()
     assert record.read_at(failing.path) is None

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.base.credentials import is_private_variable
 from lakeshore.cells.resume.features import MODES
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
-from lakeshore.cells.settings import process_settings
+from lakeshore.cells.settings import environment, process_settings
 
 _GENERATOR: Final = process_settings.generator_label("")
 _NOT_UNDONE: Final = "set-up"
@@ -76,11 +76,7 @@ class ProcessState(NamedTuple):
 
     def write(self) -> None:
         """Give the process this state."""
-        for name, value in self.environment.items():
-            if value is None:
-                os.environ.pop(name, None)
-            else:
-                os.environ[name] = value
+        environment.apply(self.environment)
         if self.folder is not None:
             os.chdir(self.folder)
         if self.path is not None:
