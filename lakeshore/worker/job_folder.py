@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import functools
 import os
 import socket
-import time
 from pathlib import Path
 from typing import NamedTuple
 
@@ -65,7 +63,7 @@ def _problem_of(folder: str) -> str | None:
 def folder_of(cfg: JobConfig) -> str | None:
     """Return the directory of a job's notebook, or None if this process cannot enter it."""
     origin = _origin_in(cfg)
-    if not origin.folder or not _is_near(origin):
+    if not origin.folder or not has_files_of(origin.machine):
         return None
     return origin.folder if os.access(origin.folder, os.X_OK) and os.path.isdir(origin.folder) else None  # noqa: PTH112 - faster
 
@@ -152,18 +150,6 @@ def on_other_machine() -> str:
 
 def _is_notebook(job: Envelope) -> bool:
     return str(job.fn.get("where")).endswith(".ipynb")
-
-
-def _is_near(origin: Origin) -> bool:
-    """Return whether this machine has a job's files. That takes as long to find out as a small job runs."""
-    if not origin.source:
-        return has_files_of(origin.machine)
-    return _is_near_in(origin, int(time.monotonic()))
-
-
-@functools.lru_cache(maxsize=1)
-def _is_near_in(origin: Origin, second: int) -> bool:
-    return has_files_of(origin.machine)
 
 
 def _origin_in(cfg: JobConfig) -> Origin:
