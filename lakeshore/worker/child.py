@@ -636,7 +636,7 @@ class ChildMain:
         else:
             reports.end("stopped", *astuple(outcome))
         if script is not None and script.has_ended:
-            os._exit(0)
+            os_process.exit_after_script()
         self._state.put_back()
         if "process" not in job.cfg:  # the objects of a cell are kept for the next
             self._collector.after_job(time.process_time() - began, has_copies=has_copies(job))

@@ -83,6 +83,15 @@ def end(error: BaseException | None) -> NoReturn:
         os._exit(code)  # even if flushing failed
 
 
+def exit_after_script() -> NoReturn:
+    """Exit through C's handlers, which complete the files of Fortran or C++. Python's own have been run."""
+    if sys.platform != "win32":
+        import ctypes
+
+        ctypes.pythonapi.exit(0)  # it keeps the GIL, so that no thread meets a destroyed library
+    os._exit(0)
+
+
 def _exit_code(error: BaseException | None) -> int:
     from lakeshore.worker.outcome import user_traceback  # a new worker starts its child without it
 

@@ -196,6 +196,21 @@ def train():
     assert "goodbye" in nb.log()
 
 
+def test_the_output_and_the_exit_handlers_of_c_code_are_completed(nb):
+    cell = """
+import ctypes
+def train():
+    c = ctypes.CDLL(None)
+    c.printf(b"from C")
+    c.strdup.restype = ctypes.c_void_p
+    c.__cxa_atexit(c.unlink, ctypes.c_void_p(c.strdup(os.fsencode(os.path.abspath("lock")))), None)
+"""
+    nb.enter({"lock": ""}, cell)
+    nb.call("train()")
+    assert "from C" in nb.log()
+    assert not (nb.folder / "lock").exists()
+
+
 def test_a_program_that_the_job_has_started_goes_on_as_after_a_script(nb):
     script = "while [ ! -e go ]; do sleep 0.05; done; seq 100000 && touch done"
     nb.enter({}, f"import subprocess\ndef upload(): sys.program = subprocess.Popen({script!r}, shell=True)")

@@ -145,6 +145,30 @@ def test_a_job_waits_for_a_library_that_it_uses(nb):
     assert nb.result()[0] == idle
 
 
+def test_a_job_that_waits_for_an_import_can_be_cancelled(nb):
+    nb.extra.write_text("time.sleep(1000)")
+    nb.enter({}, LOOK)
+    idle = nb.prepared()
+    nb.submit("look()")
+    wait_until(lambda: nb.kernel.value(f"{ROW}['state']") == "running")
+    nb.extra.unlink()
+    nb.ok("%lakeshore cancel job")
+    wait_until(lambda: not alive(idle))
+    assert nb.call("look()")[3] == "1"
+
+
+def test_an_import_that_ends_the_spare_spares_the_process_with_kept_values(tmp_path):
+    with contextlib.closing(SparesSubmitter(tmp_path)) as nb:
+        nb.enter({}, "from lakeshore import run\ndef model(): return run.once(os.urandom, 8)")
+        nb.call("abs(1)")
+        first = nb.call("model()")
+        nb.extra.write_text("raise RuntimeError")
+        nb.ok("import xarray")
+        [[spare, *_]] = wait_until(nb.importers)
+        wait_until(lambda: not alive(spare))
+        assert nb.call("model()") == first
+
+
 def test_a_run_cell_gets_a_new_process(nb):
     nb.enter({}, "import xarray")
     idle = nb.prepared()

@@ -91,6 +91,7 @@ from lakeshore.worker.outcome import (
     Done,
     Failed,
     Outcome,
+    Reason,
     Stopped,
 )
 from lakeshore.worker.programs import ending
@@ -114,6 +115,22 @@ class _Ended(NamedTuple):
 
     outcome: Outcome
     holdings: Holdings | None
+
+
+class _Waiting:
+    """The `CancelHandle` of a job that has no process yet."""
+
+    reason: Reason | None = None
+    in_thread = False
+
+    def drain(self) -> None:
+        """Do nothing, since the heartbeat repeats this."""
+
+    def stop(self, reason: Reason, *, at_once: bool = False) -> None:
+        self.reason = self.reason or reason
+
+    def interrupt(self) -> bool:
+        return False
 
 
 @dataclass(slots=True)
@@ -239,15 +256,29 @@ class ChildRunner:
             return self._run_submitted(job, envelope, code)
         if self._code not in (None, code):
             self._discard()  # it has loaded another job's code
+        run = partial(self._run_call, job, code, is_resumable=resumes(envelope.fn))
         is_first = self._child is None or not (self._child.n_jobs or self._child.n_ahead)
         if is_first and self._spares.has_spare and stored_project(envelope).get("preloads"):
             self._discard()
-            self._child = self._new_child(partial(self._spares.take, envelope, job.claimed.owner))
-        run = partial(self._run_call, job, code, is_resumable=resumes(envelope.fn))
-        outcome = run()
+            outcome = self._with_new_process(job, envelope, run)
+        else:
+            outcome = run()
         if not asks_for_process(outcome):
             return outcome
         return in_new_process(job, run)
+
+    def _with_new_process(
+        self, job: RunningJob, envelope: Envelope, run: Callable[[ChildProcess], Outcome]
+    ) -> Outcome:
+        """Run a job in a process from the spare, unless it is stopped while that imports its libraries."""
+        waiting = job.cancel = _Waiting()
+        child = self._new_child(
+            partial(self._spares.take, envelope, job.claimed.owner, lambda: not waiting.reason)
+        )
+        outcome = in_new_process(job, partial(run, child))
+        if job.cancel is waiting:
+            child.end()
+        return outcome
 
     def _run_submitted(self, job: RunningJob, envelope: Envelope, code: str) -> Outcome:
         """Run a call of the magic in a new process or, if it may use them, in the one with kept values."""
@@ -264,15 +295,12 @@ class ChildRunner:
             if gpu_use.is_used_under(kept.child.pid):  # nothing tells whether this job needs that memory
                 self._end_values()
         child = self._child
-        if (
-            child is not None
-            and not (child.n_jobs or child.n_ahead or self._spares.has_spare)
-            and child.alive()
-        ):
-            self._child = None  # it is new too, and sooner ready
+        is_new = child is not None and not (child.n_jobs or child.n_ahead) and child.alive()
+        if child is not None and is_new and not self._spares.has_spare:
+            self._child = None  # it is sooner ready than a first spare
             outcome = run(self._new_child(lambda: child))
         else:
-            outcome = run(self._new_child(partial(self._spares.take, envelope, job.claimed.owner)))
+            outcome = self._with_new_process(job, envelope, run)
         if not asks_for_process(outcome):
             return outcome
         return in_new_process(job, lambda: run(self._new_child(self._spares.start_plain)))
@@ -318,8 +346,10 @@ class ChildRunner:
         if kept is not None:
             kept.child.end()
 
-    def _run_call(self, job: RunningJob, code: str, *, is_resumable: bool) -> Outcome:
-        child = self._child
+    def _run_call(
+        self, job: RunningJob, code: str, new: ChildProcess | None = None, *, is_resumable: bool
+    ) -> Outcome:
+        child = self._child = new or self._child
         if child is None or not child.begin(job.claimed):
             child = self._ready_child()
             child.send_jobs([job.claimed], follow=True)

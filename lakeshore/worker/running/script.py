@@ -20,6 +20,7 @@ from typing import Final
 
 from lakeshore.base.text import first_line, some
 from lakeshore.errors import ClaimLost, JobCancelled
+from lakeshore.worker.os_process import c_library
 from lakeshore.worker.running.state import RunState
 
 AFTER_ERROR_SECONDS: Final = 30.0
@@ -114,6 +115,8 @@ class Script:
         self._modules.clear()
         gc.collect()
         _call_on_files("close")
+        if sys.platform != "win32":
+            c_library().fflush(None)  # what C code has printed belongs in the log
 
 
 def has_kept_values() -> bool:

@@ -69,10 +69,17 @@ class Forks:
 
         return seed
 
-    def reap_until_readable(self, sock: socket.socket) -> None:
-        """Wait for a message. A plain read would miss a signal that arrives just before it."""
-        while sock.fileno() not in select.select([sock.fileno(), self._wake_up[0]], [], [])[0]:
-            os.read(self._wake_up[0], 4096)
+    @property
+    def are_running(self) -> bool:
+        """Whether any fork has yet to exit."""
+        return bool(self._pipes)
+
+    def wait_for_message(self, sock: socket.socket) -> bool:
+        """Return False if a signal comes first. A plain read would miss one that arrives just before it."""
+        if sock.fileno() in select.select([sock.fileno(), self._wake_up[0]], [], [])[0]:
+            return True
+        os.read(self._wake_up[0], 4096)
+        return False
 
     def _reap(self) -> None:
         for pid in list(self._pipes):

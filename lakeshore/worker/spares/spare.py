@@ -48,11 +48,13 @@ class Spare:
         # SLURM and systemd signal all processes, and a fork would lose its grace period with its parent.
         signal.signal(signal.SIGTERM, lambda number, frame: None)
         while True:
-            if self._steps and not select.select([self._socket], [], [], 0)[0]:
+            # An import may end this process, and its forks would die with it.
+            may_import = self._steps and not (self._forks is not None and self._forks.are_running)
+            if may_import and not select.select([self._socket], [], [], 0)[0]:
                 self._import(*self._steps.popleft())
                 continue
-            if self._forks is not None:
-                self._forks.reap_until_readable(self._socket)
+            if self._forks is not None and not self._forks.wait_for_message(self._socket):
+                continue
             if not self._inbox.receive():
                 os._exit(0)
             messages = self._inbox.take()

@@ -17,7 +17,7 @@ from lakeshore.base.integrations.registry import package_of
 from lakeshore.errors import LakeshoreError
 from lakeshore.wire import Envelope
 from lakeshore.worker import job_folder
-from lakeshore.worker.children.child_process import START_WAIT, ChildProcess
+from lakeshore.worker.children.child_process import ChildProcess
 from lakeshore.worker.job_project import stored_project
 from lakeshore.worker.options import Rules
 from lakeshore.worker.spares import plan as plans
@@ -56,10 +56,9 @@ class _Spare:
         self.refused: str | None = None
         self.n_users = 1  # the supply and each fork
 
-    def read(self, *, wait: bool = False) -> bool | None:
-        """Take its messages. With `wait`, return its answer to ``start``, or None if there is none."""
-        until = time.monotonic() + START_WAIT
-        while time.monotonic() < until and (wait or self.child.has_news()):
+    def read(self, is_waiting: Callable[[], bool] = bool) -> bool | None:
+        """Take its messages. Return its answer to ``start``, or None if that does not come while waiting."""
+        while is_waiting() or self.child.has_news():
             messages = self.child.listen(lambda name, text: None)  # the notebook has shown that output
             if messages is None:
                 break
@@ -71,6 +70,11 @@ class _Spare:
                 else:
                     self.refused = value
         return None
+
+    @property
+    def has_forks(self) -> bool:
+        """Whether a fork is running. The spare then imports nothing, since an import may end both."""
+        return self.n_users > 1
 
     def release(self) -> None:
         """End the process if the caller was its last user."""
@@ -118,6 +122,8 @@ class Supply:
         """Have a spare follow the plan. Queued jobs may be older than a notebook's plan, which thus waits."""
         if is_idle:
             self._read_notebooks_plan()
+        elif self._spare is not None:
+            return
         if time.time() - self._planned_at > KEPT_SECONDS:
             self.forget()
         if self._planned_at:
@@ -125,7 +131,7 @@ class Supply:
                 spare = self._suitable_spare()
                 spare.child.send_all(self._requests(spare))
 
-    def take(self, envelope: Envelope, owner: str | None) -> ChildProcess:
+    def take(self, envelope: Envelope, owner: str | None, is_wanted: Callable[[], bool]) -> ChildProcess:
         """Return a new process for a job. The process itself checks whether its imports suit the job."""
         if not self._planned_at:
             self._read_notebooks_plan()
@@ -138,16 +144,16 @@ class Supply:
         if spare.pending and set(spare.pending).isdisjoint(used):
             return self._start()  # which is sooner ready than an import that the job does not need
         spare.child.send_all([*self._requests(spare), ["start", used]])
-        may_fork = spare.read(wait=True)
+        may_fork = spare.read(is_wanted)
         if may_fork:
             with contextlib.suppress(OSError):  # the spare has died, or could not fork
                 child = self._start(fork=functools.partial(spare.child.fork, on_close=spare.release))
                 spare.n_users += 1
                 return child
-        elif may_fork is not None and spare.n_users == 1:
+        elif may_fork is not None and not spare.has_forks:
             self._spare = None
             return spare.child
-        self._drop(has_failed=may_fork is not False)
+        self._drop(has_failed=may_fork is None and is_wanted())
         return self._start()
 
     def start_plain(self) -> ChildProcess:
@@ -207,6 +213,8 @@ class Supply:
         return self._spare
 
     def _may_go_on(self, spare: _Spare) -> bool:
+        if spare.has_forks and (spare.pending or not spare.libraries.issuperset(self._libraries())):
+            return False
         if not spare.libraries or spare.plan is None or spare.plan is self._plan:
             return True
         old, new = spare.plan.conditions, self._plan.conditions
@@ -214,13 +222,16 @@ class Supply:
             return False
         return old == new or old.changes(self._rules) == new.changes(self._rules)
 
+    def _libraries(self) -> list[str]:
+        return _before_any(self._plan.libraries, self._refused)  # a later one may have to follow that library
+
     def _requests(self, spare: _Spare) -> list[list[Any]]:
         """Return the message with what a spare has yet to learn of the plan, if there is anything."""
         plan, is_new = self._plan, spare.plan is None
-        if spare.plan is plan:
+        if spare.plan is plan or spare.has_forks:
             return []
         spare.plan = plan
-        libraries = _before_any(plan.libraries, self._refused)  # a later one may have to follow that library
+        libraries = self._libraries()
         wanted = {OURS, *libraries}
         modules = [name for name in plan.modules if library_of(name) in wanted]
         modules = [name for name in modules if name not in spare.asked and name not in self._refused]
