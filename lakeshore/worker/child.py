@@ -604,7 +604,6 @@ class ChildMain:
                     self._last_directory = folder
             self._collector.before_job()
             began = time.process_time()
-            n_modules = len(sys.modules)
             script = Script() if is_submitted_call(job.cfg) or "own_folder" in job.cfg else None
             outcome = self._perform(job, claimed, reports, cancel, script)
         finally:
@@ -627,8 +626,8 @@ class ChildMain:
             self._end_cell(reports)
         elif has_kept_values():
             reports.end("keeps")
-        if is_submitted_call(job.cfg) and self._rules.rank is None and not asks_for_process(outcome):
-            reports.end("plan", imports.plan_after_job(n_modules))
+        if script and "process" not in job.cfg and self._rules.rank is None and not asks_for_process(outcome):
+            reports.end("plan", imports.plan_after_job(script.new_modules()))
         if isinstance(outcome, Done):
             reports.end("done", outcome.result, outcome.frames)
         elif isinstance(outcome, Failed):

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator
 from types import ModuleType
 from typing import Final
 
+from lakeshore.analysis.modules import is_own_source
 from lakeshore.base.text import first_line, some
 from lakeshore.errors import ClaimLost, JobCancelled
 from lakeshore.worker.os_process import c_library
@@ -45,8 +46,9 @@ class Script:
     def __init__(self) -> None:
         self.has_ended = False
         self._earlier = set(threading.enumerate())
+        self._earlier_modules = set(sys.modules)
         self._has_left_threads = False
-        self._modules: list[ModuleType] = []
+        self._modules: list[ModuleType | None] = []
 
     @contextlib.contextmanager
     def awaiting_threads(self, state: RunState) -> Iterator[None]:
@@ -95,7 +97,8 @@ class Script:
         if has_kept_values():
             return
         self.has_ended = True
-        self._modules = list(modules)
+        imported = map(sys.modules.get, self.new_modules())
+        self._modules = [*modules, *filter(is_own_source, imported)]
         processes = sys.modules.get("multiprocessing.process")
         if processes is not None and (has_failed or self._has_left_threads):
             for process in processes.active_children():  # an exit handler would wait for them without end
@@ -107,6 +110,10 @@ class Script:
                 vars(sys.modules[_POOLS])["_shutdown"] = False
         atexit._run_exitfuncs()
         _call_on_files("flush")
+
+    def new_modules(self) -> list[str]:
+        """Return the modules that the job has had to import itself."""
+        return [name for name in list(sys.modules) if name not in self._earlier_modules]
 
     def free_objects(self) -> None:
         """Run the finalizers that complete an archive or a database, once nothing needs the job's code."""

@@ -137,7 +137,6 @@ def _is_shadowed(imported: _Imported, own_packages: Collection[str]) -> bool:
     return any(spec is not None and spec.has_location for spec in specs)
 
 
-def plan_after_job(n_modules_before: int) -> bytes:
+def plan_after_job(names: Iterable[str]) -> bytes:
     """Return the packed plan of the job that has ended, with the modules that it had to import itself."""
-    names = list(sys.modules)[n_modules_before:] if len(sys.modules) > n_modules_before else []
     return _of_job._replace(modules=loaded_modules(names, [OURS, *_of_job.libraries])).packed()
