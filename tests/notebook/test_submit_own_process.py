@@ -182,6 +182,8 @@ def train():
     archives.add()
     log = open("log.txt", "w")
     log.write("text")
+    sys.archive = archives.zipfile.ZipFile("b.zip", "w")
+    sys.archive.writestr("x", "zip")
     sys.packed = gzip.open("log.gz", "wt")
     sys.packed.write("gzip")
     atexit.register(lambda: (print("goodbye"), pathlib.Path("handler.txt").write_text(os.environ["FOLD"])))
@@ -191,8 +193,9 @@ def train():
     nb.ok("del os.environ['FOLD']")
     assert [(nb.folder / name).read_text() for name in ("log.txt", "handler.txt")] == ["text", "3"]
     assert gzip.decompress((nb.folder / "log.gz").read_bytes()) == b"gzip"
-    with zipfile.ZipFile(nb.folder / "a.zip") as archive:
-        assert archive.read("x") == b"zip"
+    for name in ("a.zip", "b.zip"):
+        with zipfile.ZipFile(nb.folder / name) as archive:
+            assert archive.read("x") == b"zip"
     assert "goodbye" in nb.log()
 
 

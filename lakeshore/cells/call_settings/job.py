@@ -45,11 +45,6 @@ def applied(
             raise
 
 
-@functools.lru_cache(maxsize=16)
-def _notes_given(kernel: str, cell: int) -> set[str]:
-    return set()
-
-
 @functools.lru_cache(maxsize=64)
 def _loaded_once(pickled: bytes) -> Any:
     return loads(pickled)
@@ -62,28 +57,16 @@ class _Job:
         self._contents = contents
         self._settings = records.unpacked(contents.settings)
         self._waiting = list(self._settings.values)
-        self._write_note = note
+        self._note = note
         self._undo = undo
-        self._skipped_notes: list[str] = []
-
-    def _note(self, text: str) -> None:
-        """Give a note once for a whole sweep, and again in each job that fails."""
-        given = _notes_given(self._contents.kernel, self._contents.cell)
-        if text in given:
-            self._skipped_notes.append(text)
-        else:
-            given.add(text)
-            self._write_note(text)
 
     def explain(self, error: Exception) -> None:
-        """Give the notes that may explain the job's error."""
-        for text in self._skipped_notes:
-            self._write_note(text)
+        """Explain an error that a missing environment variable has caused."""
         *_, (frame, _) = traceback.walk_tb(error.__traceback__)
         if type(error) is KeyError and frame.f_globals is vars(os):
             name = str(error.args[0])
             if name not in variables.unpacked(self._contents.variables).withheld:
-                self._write_note(
+                self._note(
                     f"the job has no environment variable {name}. If the notebook has it, store it with the "
                     f"job by using `%%lakeshore submit --env {name}`"
                 )

@@ -111,6 +111,7 @@ def _end(job: JobModules, site: Site) -> None:
 
 
 @atexit.register
-def _hand_over() -> None:
+def hand_over() -> None:
+    """Let go of the kept modules, since the process is ending."""
     for kept in _idle:
         kept.hand_over()

@@ -43,7 +43,7 @@ class Contents(NamedTuple):
     kernel : str
         The result of `this_process` in the notebook.
     cell : int
-        The number of the submitting cell. A process gives each note once for all jobs of a cell.
+        The number of the submitting cell.
     variables, settings : bytes
         The packed environment variables, which are empty if there are none, and the packed settings.
     file : str or None

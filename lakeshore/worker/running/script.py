@@ -9,14 +9,15 @@ from __future__ import annotations
 import atexit
 import contextlib
 import gc
+import inspect
 import io
 import math
 import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from types import ModuleType
-from typing import Final
+from types import FunctionType, ModuleType
+from typing import Any, Final
 
 from lakeshore.analysis.modules import is_own_source
 from lakeshore.base.text import first_line, some
@@ -48,7 +49,7 @@ class Script:
         self._earlier = set(threading.enumerate())
         self._earlier_modules = set(sys.modules)
         self._has_left_threads = False
-        self._modules: list[ModuleType | None] = []
+        self._modules: list[Any] = []
 
     @contextlib.contextmanager
     def awaiting_threads(self, state: RunState) -> Iterator[None]:
@@ -117,10 +118,20 @@ class Script:
 
     def free_objects(self) -> None:
         """Run the finalizers that complete an archive or a database, once nothing needs the job's code."""
+        from lakeshore.functions.project.loader import hand_over  # other children do not need it
+
+        hand_over()
         for module in reversed(self._modules):
             vars(module).clear()
         self._modules.clear()
         gc.collect()
+        remaining = gc.get_objects()  # which a library still refers to
+        kinds = {id(type(each)): type(each) for each in remaining}
+        finalizers = {key: inspect.getattr_static(kind, "__del__", None) for key, kind in kinds.items()}
+        for each in remaining:
+            if type(finalize := finalizers[id(type(each))]) is FunctionType:
+                with contextlib.suppress(Exception):  # Python only prints such an error
+                    finalize(each)
         _call_on_files("close")
         if sys.platform != "win32":
             c_library().fflush(None)  # what C code has printed belongs in the log
