@@ -17,7 +17,6 @@ from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.processes.identity import this_process
 from lakeshore.base.text import first_line
 from lakeshore.cells.call_settings import log_handlers, records, replay, values, variables, warning_filters
-from lakeshore.cells.call_settings.features import ALIKE
 from lakeshore.cells.call_settings.records import Value
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.settings.configurations import CONFIGURATIONS
@@ -140,16 +139,9 @@ class _OnThread(_Job):
         for value in loaded:
             with self._trying(f"the {value.name}"):
                 is_own = value.module == "sys"  # IPython raises the limit itself
-                if not (is_own or self._is_present(value) or self._is_alike(value)):
+                if not (is_own or self._is_present(value)):
                     names.append(f"the {value.name}")
         return names
-
-    def _is_alike(self, value: Value) -> bool:
-        tests = ALIKE.for_module(value.module)
-        if not tests or records.has_code(value.pickled):
-            return False
-        own = values.of_module(value.module)[value.name].get(sys.modules[value.module])
-        return any(test(value.name, own, _loaded_once(value.pickled)) for test in tests)
 
     def _name_the_rest(self) -> None:
         """Name the differences in the libraries that the job may have imported by now."""

@@ -98,18 +98,16 @@ def _notebooks_names() -> Mapping[str, Any]:
 
 
 def _packages_named_in(names: Mapping[str, Any], seen: set[str]) -> Iterator[str]:
-    """Yield the libraries that a namespace and the user's modules in it have imported, in that order."""
+    """Yield the libraries that a namespace and the user's modules in it have imported."""
     for value in list(names.values()):
         home = _home_of(value)
         if home is None or home in seen or home not in sys.modules or is_standard_or_ours(home):
             continue
         seen.add(home)
-        package = package_of(home)
         if is_own(sys.modules[home]):
             yield from _packages_named_in(namespace_of(sys.modules[home]), seen)
-        elif home == package or package not in seen:
-            seen.add(package)
-            yield package
+        else:
+            yield package_of(home)
 
 
 def _home_of(value: object) -> str | None:

@@ -5,13 +5,11 @@ import warnings
 from collections.abc import Iterator
 from typing import Any, Final
 
-from lakeshore.cells.call_settings.features import ALIKE
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.cells.settings.process_settings import is_equal
 
 _BY_FRONT_END: Final = "display.max_columns"
-_DEFAULTS: Final = (0, 20)
-"""The defaults of that option in a terminal and in a kernel."""
+"""The default of this option differs between a terminal and a kernel."""
 
 
 def _get_options(pandas: Any) -> dict[str, Any]:
@@ -50,11 +48,4 @@ def _put_options(pandas: Any, options: dict[str, Any]) -> None:
             pandas.set_option(key, value)
 
 
-def _are_alike(name: str, first: dict[str, Any], second: dict[str, Any]) -> bool:
-    """Ignore the default of `_BY_FRONT_END`. In an idle kernel, pandas chooses that of a terminal."""
-    are_defaults = all(options.get(_BY_FRONT_END) in _DEFAULTS for options in (first, second))
-    return are_defaults and is_equal(first | {_BY_FRONT_END: 0}, second | {_BY_FRONT_END: 0})
-
-
-ALIKE.add("pandas", _are_alike)
 SETTINGS.add("pandas", Setting("pandas options", _get_options, _put_options))

@@ -99,8 +99,7 @@ class ChildProcess:
 
     def send(self, *message: Any) -> None:
         """Send one message. If the child has exited, the next `listen` reports that."""
-        with contextlib.suppress(OSError):
-            pipe.send(self._socket, list(message))
+        self.send_all([list(message)])
 
     def send_all(self, messages: list[list[Any]]) -> None:
         """Send messages so that they arrive together."""

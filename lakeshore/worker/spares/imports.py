@@ -73,23 +73,16 @@ def _as_in_job(library: str, conditions: Conditions, rules: Rules) -> Iterator[N
         _imported = _Imported(conditions.changes(rules), conditions.folder, list(sys.path), installations)
     state = ProcessState(environ=True)
     modules_before = set(sys.modules)
-    _apply(_imported.changes)
+    for name, value in _imported.changes.items():
+        os.environ.pop(name, None) if value is None else os.environ.update({name: value})
     of_job = dict(os.environ)
-    _apply(_imported.set_by_imports)
+    os.environ.update(_imported.set_by_imports)
     with contextlib.chdir(_imported.folder):
         yield
     _imported.set_by_imports = dict(os.environ.items() - of_job.items())
     _imported.libraries.add(library)
     _imported.packages.update(map(package_of, sys.modules.keys() - modules_before))
     state.put_back()
-
-
-def _apply(changes: Changes) -> None:
-    for name, value in changes.items():
-        if value is None:
-            os.environ.pop(name, None)
-        else:
-            os.environ[name] = value
 
 
 def _try_import(name: str) -> bool:
