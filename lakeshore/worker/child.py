@@ -460,6 +460,7 @@ class ChildMain:
         self._release: Callable[[], object] | None = None  # drops the notebook's objects
         self._free_deleted: Callable[[bytes], object] | None = None
         self._is_unusable = False
+        self._script: Script | None = None  # of the last submitted call
         self._kernel: str | None = None  # `kernel_of` the calls so far
         self._owner: str | None = None  # of the jobs so far
         self._collector = Collector()
@@ -498,6 +499,10 @@ class ChildMain:
         """Let Python's exit complete what the jobs have left open. The parent sets the deadline."""
         with contextlib.suppress(OSError):  # exit handlers may use relative paths
             os.chdir(self._last_directory)
+        if self._script is not None:
+            self._script.run_handlers(has_failed=True)
+            self._script.free_objects()
+            os_process.exit_after_script()
         if self._release is not None:
             self._release()
         left = [each for each in threading.enumerate() if not each.daemon]
@@ -605,6 +610,7 @@ class ChildMain:
             self._collector.before_job()
             began = time.process_time()
             script = Script() if is_submitted_call(job.cfg) or "own_folder" in job.cfg else None
+            self._script = None if "process" in job.cfg else script
             outcome = self._perform(job, claimed, reports, cancel, script)
         finally:
             cancel.close()
@@ -626,8 +632,8 @@ class ChildMain:
             self._end_cell(reports)
         elif has_kept_values():
             reports.end("keeps")
-        if script and "process" not in job.cfg and self._rules.rank is None and not asks_for_process(outcome):
-            reports.end("plan", imports.plan_after_job(script.new_modules()))
+        if self._script and self._rules.rank is None and not asks_for_process(outcome):
+            reports.end("plan", imports.plan_after_job(self._script.new_modules()))
         if isinstance(outcome, Done):
             reports.end("done", outcome.result, outcome.frames)
         elif isinstance(outcome, Failed):

@@ -200,11 +200,13 @@ class _Run:
                     project.close()
 
     def _end_script(self, project: JobProject, outcome: Done | Failed | None) -> None:
-        """Run the exit handlers while the job has its settings. A stopped job leaves that to Python."""
+        """Run the exit handlers while the job has its modules, and before its files are collected."""
         state = self._state
-        if self._script is not None and "process" not in state.envelope.cfg and not state.cancel.stopping():
+        if self._script is not None and "process" not in state.envelope.cfg:
             modules = () if project.modules is None else project.modules.modules.values()
-            self._script.end(modules, has_failed=not isinstance(outcome, Done))
+            self._script.end(
+                modules, has_failed=not isinstance(outcome, Done), is_stopped=state.cancel.stopping()
+            )
 
     def _call_recording(
         self, mount: Mount | None, relocate: MoveCall | None, project: JobProject | None

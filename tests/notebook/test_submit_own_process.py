@@ -199,6 +199,29 @@ def train():
     assert "goodbye" in nb.log()
 
 
+def test_a_cancelled_job_completes_its_files_too(nb):
+    cell = """
+import gzip
+def train():
+    plain, packed = open("log.txt", "w"), gzip.open("log.gz", "wt")
+    plain.write("text"), packed.write("gzip")
+    pause("paused")
+"""
+    nb.enter({}, PAUSE, cell)
+    nb.submit("train()")
+    pid = paused(nb)
+    nb.ok("%lakeshore cancel job")
+    wait_until(lambda: not alive(pid))
+    assert (nb.folder / "log.txt").read_text() == "text"
+    assert gzip.decompress((nb.folder / "log.gz").read_bytes()) == b"gzip"
+
+
+def test_a_job_has_the_time_zone_of_its_notebook(nb):
+    nb.enter({}, "import time\nos.environ['TZ'] = 'JST-9'\ntime.tzset()")
+    assert nb.call("(lambda: time.localtime(0).tm_hour)()") == 9
+    nb.ok("del os.environ['TZ']\ntime.tzset()")
+
+
 def test_the_output_and_the_exit_handlers_of_c_code_are_completed(nb):
     cell = """
 import ctypes
@@ -265,6 +288,13 @@ def test_only_the_jobs_that_use_run_once_share_its_process(nb):
     nb.ok("%lakeshore interrupt job")
     assert nb.result() == first
     assert not alive(first[1]), "an interrupt may have left anything half done"
+
+
+def test_a_job_in_that_process_has_flushed_its_files_when_it_succeeds(nb):
+    cell = "def write():\n    run.once(load)\n    sys.log = open('log.txt', 'w')\n    sys.log.write('text')"
+    nb.enter({}, ONCE, cell)
+    nb.call("write()")
+    assert (nb.folder / "log.txt").read_text() == "text"
 
 
 def test_the_hold_time_ends_that_process(tmp_path):

@@ -15,6 +15,7 @@ import json
 import os
 import re
 import tempfile
+import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from fnmatch import fnmatch
 from pathlib import Path
@@ -84,6 +85,8 @@ def apply(values: Mapping[str, str | None]) -> None:
             os.environ.pop(name, None)
         else:
             os.environ[name] = value
+    if "TZ" in values and hasattr(time, "tzset"):  # a new process would have read it at its start
+        time.tzset()
 
 
 @functools.lru_cache(maxsize=256)

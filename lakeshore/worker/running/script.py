@@ -48,7 +48,6 @@ class Script:
         self.has_ended = False
         self._earlier = set(threading.enumerate())
         self._earlier_modules = set(sys.modules)
-        self._has_left_threads = False
         self._modules: list[Any] = []
 
     @contextlib.contextmanager
@@ -86,31 +85,35 @@ class Script:
         finally:
             state.cancel.hold(True)
         if left := self._working():
-            self._has_left_threads = True
             state.note(f"the job ends without waiting for {_named(left)}")
 
     def _working(self) -> list[threading.Thread]:
         threads = [each for each in threading.enumerate() if not (each.daemon or each in self._earlier)]
         return [each for each in threads if not _is_idle_in_pool(each)]
 
-    def end(self, modules: Iterable[ModuleType], *, has_failed: bool) -> None:
-        """Run the exit handlers and flush all files, unless the process has values of `run.once` to keep."""
-        if has_kept_values():
-            return
-        self.has_ended = True
+    def end(self, modules: Iterable[ModuleType], *, has_failed: bool, is_stopped: bool) -> None:
+        """Run the exit handlers and flush all files. A stopped job and kept values postpone the handlers."""
         imported = map(sys.modules.get, self.new_modules())
         self._modules = [*modules, *filter(is_own_source, imported)]
+        if not is_stopped:  # only the worker knows whether another attempt may be writing the same files
+            if not has_kept_values():
+                self.run_handlers(has_failed=has_failed)
+            _call_on_files("flush")
+
+    def run_handlers(self, *, has_failed: bool) -> None:
+        """Shut down the pools, unless a thread is still working, and run the exit handlers."""
+        self.has_ended = True
+        has_left_threads = bool(self._working())
         processes = sys.modules.get("multiprocessing.process")
-        if processes is not None and (has_failed or self._has_left_threads):
+        if processes is not None and (has_failed or has_left_threads):
             for process in processes.active_children():  # an exit handler would wait for them without end
                 process.terminate()
-        if not self._has_left_threads:
+        if not has_left_threads:
             for shut_down_pools in threading._threading_atexits[::-1]:  # type: ignore[attr-defined]
                 shut_down_pools()
             if _POOLS in sys.modules:  # the job's files may have to be uploaded
                 vars(sys.modules[_POOLS])["_shutdown"] = False
         atexit._run_exitfuncs()
-        _call_on_files("flush")
 
     def new_modules(self) -> list[str]:
         """Return the modules that the job has had to import itself."""
@@ -120,6 +123,7 @@ class Script:
         """Run the finalizers that complete an archive or a database, once nothing needs the job's code."""
         from lakeshore.functions.project.loader import hand_over  # other children do not need it
 
+        _call_on_files("flush")  # a collection may finalize a file before its buffer
         hand_over()
         for module in reversed(self._modules):
             vars(module).clear()
