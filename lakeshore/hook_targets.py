@@ -27,12 +27,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.load import variables
     from lakeshore.cells.resume.calls.running import ResumingCall
     from lakeshore.functions.pickler import loads
-    from lakeshore.integrations.preloadable import (
-        draws_numbers,
-        large_libraries,
-        late_modules,
-        seeders_of_imports,
-    )
+    from lakeshore.integrations.preloadable import draws_numbers, large_modules, seeders_of_imports
     from lakeshore.joblib import Backend
     from lakeshore.kernel.client.magic import run_in_shell
     from lakeshore.notebook.kernel_workers import ensure_thread, show_worker
@@ -81,7 +76,6 @@ if TYPE_CHECKING:
     hooks.submit_ipython_cell = submit_cell
     once_hooks.value_of = value_of
     hooks.draws_numbers = draws_numbers
-    hooks.large_libraries = large_libraries
-    hooks.late_modules = late_modules
+    hooks.large_modules = large_modules
     hooks.seeders_of_imports = seeders_of_imports
     hooks.variables_for = changes_for

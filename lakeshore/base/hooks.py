@@ -96,8 +96,7 @@ packed_frames: Callable[[BaseException], bytes | None] = _lazy("cells.frames", "
 
 # Preloading libraries.
 draws_numbers: Callable[[str], bool] = _lazy("integrations.preloadable", "draws_numbers")
-large_libraries: Callable[[], Collection[str]] = _lazy("integrations.preloadable", "large_libraries")
-late_modules: Callable[[], Collection[str]] = _lazy("integrations.preloadable", "late_modules")
+large_modules: Callable[[], Collection[str]] = _lazy("integrations.preloadable", "large_modules")
 seeders_of_imports: Callable[[], list[Callable[[], object]]]
 seeders_of_imports = _lazy("integrations.preloadable", "seeders_of_imports")
 variables_for: Callable[[bytes, str | None, bool], Mapping[str, str | None]]

@@ -11,14 +11,10 @@ _LEAST_ENTROPY: Final = 2**96
 """NumPy takes 128 bits from the system if it gets no seed. Nobody chooses a seed as large as this."""
 
 
-def large_libraries() -> Collection[str]:
-    """Return the libraries to import ahead even if a notebook has them only through another."""
-    return ("jax", "matplotlib", "numpy", "pandas", "scipy", "sklearn", "torch", "transformers")
-
-
-def late_modules() -> Collection[str]:
-    """Return the slow modules that a library imports in most jobs: PyTorch does for its first optimizer."""
-    return ("torch._dynamo",)
+def large_modules() -> Collection[str]:
+    """Return what is worth importing ahead if a notebook has its library, even only through another one."""
+    # PyTorch imports `_dynamo` for its first optimizer.
+    return ("jax", "matplotlib", "numpy", "pandas", "scipy", "sklearn", "torch._dynamo", "transformers")
 
 
 def draws_numbers(package: str) -> bool:

@@ -79,14 +79,9 @@ def ensure_for_submit(plane: Plane, queue: str) -> None:
     shares = [share_of(row["worker_id"]) for row in plane.workers(queue) if is_present(row, now)]
     if Share(environment=None) not in shares:
         ensure(plane, queue)
-        send_libraries(plane, queue)
+        from lakeshore.notebook import preload_plans  # `run` does not need it
 
-
-def send_libraries(plane: Plane, queue: str) -> None:
-    """Let the processes of a queue's workers on this machine import the notebook's libraries ahead."""
-    from lakeshore.notebook import preload_plans  # a notebook without workers does not need it
-
-    preload_plans.send_to(plane, queue)
+        preload_plans.send_to(plane, queue)
 
 
 def is_starting(plane: Plane, queue: str) -> bool:

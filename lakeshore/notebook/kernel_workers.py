@@ -22,7 +22,7 @@ from lakeshore.base.locks import Lock
 from lakeshore.base.retry import poll_until
 from lakeshore.base.text import age
 from lakeshore.errors import DispatchError
-from lakeshore.notebook import detached_workers, member_workers
+from lakeshore.notebook import detached_workers, member_workers, preload_plans
 from lakeshore.notebook.detached_workers import DetachedProcess
 from lakeshore.notebook.panels.worker_panel import WorkerPanel, error_text, worker_line
 from lakeshore.notebook.planes import flag, named_planes
@@ -334,7 +334,7 @@ def start(plane: Plane, queue: str, **options: Any) -> KernelWorker:
         if existing is not None:
             _stopping.append(existing)
         _workers[id(plane), queue] = worker
-    detached_workers.send_libraries(plane, queue)
+    preload_plans.send_to(plane, queue)
     deadline = time.monotonic() + (_AWAITED_SECONDS if worker.is_supervisor or is_personal else START_SECONDS)
     poll_until(lambda: not worker.starting, deadline, _LOOK_SECONDS)
     if is_personal:  # until the plane knows the worker, shared workers would take the member's next job
@@ -352,7 +352,7 @@ def ensure_thread(plane: Plane, queue: str) -> None:
             return
         runner = _AutomaticThread(SyncQueue(queue, dispatch=plane)).start()
         _workers[id(plane), queue, "automatic"] = KernelWorker(plane, queue, runner, "thread", None, False)
-    detached_workers.send_libraries(plane, queue)
+    preload_plans.send_to(plane, queue)
     say(["started a worker in a thread. On Windows, jobs run only while this kernel does"])
 
 

@@ -57,7 +57,7 @@ def test_the_first_job_of_a_new_process_gets_the_numbers_of_a_plain_cell(tmp_pat
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("library", [*preloadable.large_libraries(), "lightning"])
+@pytest.mark.parametrize("library", [*preloadable.large_modules(), "lightning"])
 def test_each_import_that_draws_is_known(library):
     require("numpy")
     require(library)

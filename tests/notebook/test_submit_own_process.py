@@ -297,6 +297,13 @@ def test_a_job_in_that_process_has_flushed_its_files_when_it_succeeds(nb):
     assert (nb.folder / "log.txt").read_text() == "text"
 
 
+def test_no_job_waits_for_a_thread_of_a_kept_value(nb):
+    cell = "import threading\ndef serve(): threading.Thread(target=wait_for, args=['go']).start()"
+    nb.enter({}, ONCE, cell)
+    assert nb.call("(lambda: run.once(serve) or 1)()") == 1
+    (nb.folder / "go").touch()
+
+
 def test_the_hold_time_ends_that_process(tmp_path):
     with contextlib.closing(Submitter(tmp_path, "thread", LAKESHORE_HOLD="1s")) as nb:
         nb.enter({}, PAUSE, ONCE)

@@ -38,9 +38,9 @@ class SparesSubmitter(Submitter):
         variables = {**os.environ, **env, "LAKESHORE_HOME": str(root / "home")}
         self.daemon = subprocess.Popen(command, cwd=root, env=variables, stderr=subprocess.DEVNULL)
         self.ok(
-            "from lakeshore.notebook.detached_workers import send_libraries",
+            "from lakeshore.notebook.preload_plans import send_to",
             "from lakeshore.planes.default import default_plane",
-            "send_libraries(default_plane(), 'q')",
+            "send_to(default_plane(), 'q')",
         )
 
     def install(self, name, text):

@@ -83,7 +83,7 @@ def _is_library(package: str) -> bool:
 @functools.lru_cache(maxsize=1)
 def _of_notebook(n_modules: int, n_names: int) -> tuple[str, ...]:
     _named.update(_packages_named_in(_notebooks_names(), set()))
-    named = _named.union(hooks.large_libraries()) - _OF_THE_KERNEL
+    named = _named.union(map(package_of, hooks.large_modules())) - _OF_THE_KERNEL
     # Python lists a module when its import ends, so each library follows those that it needs.
     return tuple(name for name in list(sys.modules) if name in named and _is_installed(sys.modules[name]))
 

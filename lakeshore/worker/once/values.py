@@ -10,6 +10,7 @@ import math
 import os
 import threading
 import time
+import weakref
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import PurePath
@@ -121,6 +122,7 @@ class _Holder(NamedTuple):
 
 _loaders: Final[dict[tuple[_Holder, str], _Loader]] = {}
 _timer: threading.Timer | None = None
+own_threads: Final[weakref.WeakSet[threading.Thread]] = weakref.WeakSet()  # no job waits for these
 
 
 def value_of(load: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
@@ -273,7 +275,9 @@ def _load_in_job(call: _Call, version: _Version) -> object:
 
 
 def _load(call: _Call) -> object:
+    earlier = threading.enumerate()
     value = call.loader(*call.args, **call.kwargs)
+    own_threads.update(set(threading.enumerate()).difference(earlier))
     if inspect.iscoroutine(value) or inspect.isgenerator(value) or inspect.isasyncgen(value):
         if inspect.iscoroutine(value):
             value.close()

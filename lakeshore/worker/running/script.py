@@ -88,7 +88,8 @@ class Script:
             state.note(f"the job ends without waiting for {_named(left)}")
 
     def _working(self) -> list[threading.Thread]:
-        threads = [each for each in threading.enumerate() if not (each.daemon or each in self._earlier)]
+        others = self._earlier.union(getattr(sys.modules.get(_KEPT_VALUES), "own_threads", ()))
+        threads = [each for each in threading.enumerate() if not (each.daemon or each in others)]
         return [each for each in threads if not _is_idle_in_pool(each)]
 
     def end(self, modules: Iterable[ModuleType], *, has_failed: bool, is_stopped: bool) -> None:

@@ -40,11 +40,13 @@ class Forks:
     ----------
     is_safe : bool
         Whether a fork would still be equal to a process that has made the same imports itself.
+    running : dict
+        The pipe of each fork that has yet to exit, by its id.
     """
 
     def __init__(self) -> None:
         self.is_safe = True
-        self._pipes: dict[int, int] = {}  # by the id of the fork
+        self.running: dict[int, int] = {}
         self._unseeded: weakref.WeakSet[random.Random] = weakref.WeakSet()
         self._seeders: list[Callable[[], object]] = []
         self._wake_up = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -69,11 +71,6 @@ class Forks:
 
         return seed
 
-    @property
-    def are_running(self) -> bool:
-        """Whether any fork has yet to exit."""
-        return bool(self._pipes)
-
     def wait_for_message(self, sock: socket.socket) -> bool:
         """Return False if a signal comes first. A plain read would miss one that arrives just before it."""
         if sock.fileno() in select.select([sock.fileno(), self._wake_up[0]], [], [])[0]:
@@ -82,11 +79,11 @@ class Forks:
         return False
 
     def _reap(self) -> None:
-        for pid in list(self._pipes):
+        for pid in list(self.running):
             with contextlib.suppress(OSError):  # a nested call has reaped it, or the worker no longer asks
                 ended, status = posix.waitpid(pid, os.WNOHANG)
                 if ended:
-                    with io.FileIO(self._pipes.pop(pid), "w") as pipe:
+                    with io.FileIO(self.running.pop(pid), "w") as pipe:
                         pipe.write(_NUMBER.pack(os.waitstatus_to_exitcode(status)))
 
     def fork(self, sock: socket.socket) -> list[int]:
@@ -100,14 +97,14 @@ class Forks:
             os.write(pipe, _NUMBER.pack(pid))
             for descriptor in descriptors[1:]:
                 os.close(descriptor)
-            self._pipes[pid] = pipe
+            self.running[pid] = pipe
             self._reap()
             return []
         os.setpgid(0, 0)
         self.close()
         for standard, descriptor in enumerate(streams):
             os.dup2(descriptor, standard)
-        for descriptor in (pipe, *streams, *self._pipes.values()):
+        for descriptor in (pipe, *streams, *self.running.values()):
             os.close(descriptor)
         for seed in [*self._seeders, *(each.seed for each in self._unseeded)]:
             seed()

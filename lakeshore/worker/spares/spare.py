@@ -49,7 +49,7 @@ class Spare:
         signal.signal(signal.SIGTERM, lambda number, frame: None)
         while True:
             # An import may end this process, and its forks would die with it.
-            may_import = self._steps and not (self._forks is not None and self._forks.are_running)
+            may_import = self._steps and not (self._forks is not None and self._forks.running)
             if may_import and not select.select([self._socket], [], [], 0)[0]:
                 self._import(*self._steps.popleft())
                 continue

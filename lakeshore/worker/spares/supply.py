@@ -185,7 +185,7 @@ class Supply:
         libraries = plan.libraries if self._takes_libraries else []
         conditions = plan.conditions if libraries else _NOTHING.conditions
         if plan.modules or (conditions, libraries) != self._plan[:2]:
-            modules = dict.fromkeys([*libraries, *hooks.late_modules(), *plan.modules, *self._plan.modules])
+            modules = dict.fromkeys([*libraries, *hooks.large_modules(), *plan.modules, *self._plan.modules])
             self._plan = Plan(conditions, libraries, list(modules))
 
     def _plan_for(self, envelope: Envelope, owner: str | None) -> None:
