@@ -7,6 +7,7 @@ https://docs.kernel.org/admin-guide/cgroup-v1/memory.html
 from __future__ import annotations
 
 import contextlib
+import functools
 import re
 import time
 from collections import deque
@@ -66,12 +67,16 @@ def free_memory() -> int:
     return min(free)
 
 
+@functools.lru_cache(maxsize=1)  # each job has a new process
+def _counters_in(*places: Path) -> Path | None:
+    return next(iter(group_files("memory", "memory.events", "memory.oom_control")), None)
+
+
 class MemoryKills:
     """Watches the number of processes in this control group that the kernel killed for lack of memory."""
 
     def __init__(self) -> None:
-        files = group_files("memory", "memory.events", "memory.oom_control")
-        self._file = files[0] if files else MACHINE_COUNTERS
+        self._file = _counters_in(OWN_GROUPS, GROUPS) or MACHINE_COUNTERS
         self._counts: deque[tuple[float, int | None]] = deque([(time.monotonic(), self._count())])
 
     def _count(self) -> int | None:

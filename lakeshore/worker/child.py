@@ -502,7 +502,7 @@ class ChildMain:
         if self._script is not None:
             self._script.run_handlers(has_failed=True)
             self._script.free_objects()
-            os_process.exit_after_script()
+            os_process.exit_after_script(Spare.own_libraries)
         if self._release is not None:
             self._release()
         left = [each for each in threading.enumerate() if not each.daemon]
@@ -572,8 +572,8 @@ class ChildMain:
             for name, fn in registry.items()
         }
         self._rules = Rules(root=Path(root), registry=functions, is_child=True, **gates)
-        # Keep the changes made by importing the registered functions.
-        self._state = ProcessState(environ=True)
+        if functions:  # keep the changes made by importing them
+            self._state = ProcessState(environ=True)
         os_process.exit_if_forked(self._line.process)  # a module may fork while it is imported
         self._line.send("ready", "", 0)
 
@@ -641,7 +641,7 @@ class ChildMain:
         else:
             reports.end("stopped", *astuple(outcome))
         if script is not None and script.has_ended:
-            os_process.exit_after_script()
+            os_process.exit_after_script(Spare.own_libraries)
         self._state.put_back()
         if "process" not in job.cfg:  # the objects of a cell are kept for the next
             self._collector.after_job(time.process_time() - began, has_copies=has_copies(job))

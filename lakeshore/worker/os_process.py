@@ -83,9 +83,16 @@ def end(error: BaseException | None) -> NoReturn:
         os._exit(code)  # even if flushing failed
 
 
-def exit_after_script() -> NoReturn:
-    """Exit through C's handlers, which complete the files of Fortran or C++. Python's own have been run."""
-    if sys.platform != "win32":
+def size_of_libraries() -> bytes | None:
+    """Return a value that changes whenever this process loads a shared library, or None without Linux."""
+    with contextlib.suppress(OSError, IndexError), posix.opened("/proc/self/status", os.O_RDONLY) as file:
+        return os.read(file, 8192).split(b"VmLib:")[1].split()[0]
+    return None
+
+
+def exit_after_script(own_libraries: bytes | None) -> NoReturn:
+    """Exit through C's handlers, which complete Fortran's files, unless only our libraries would have any."""
+    if sys.platform != "win32" and (own_libraries is None or size_of_libraries() != own_libraries):
         import ctypes
 
         ctypes.pythonapi.exit(0)  # it keeps the GIL, so that no thread meets a destroyed library

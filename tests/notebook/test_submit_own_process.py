@@ -226,6 +226,7 @@ def test_the_output_and_the_exit_handlers_of_c_code_are_completed(nb):
     cell = """
 import ctypes
 def train():
+    import sqlite3  # a library that could have such a handler
     c = ctypes.CDLL(None)
     c.printf(b"from C")
     c.strdup.restype = ctypes.c_void_p

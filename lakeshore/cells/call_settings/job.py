@@ -118,9 +118,6 @@ class _OnThread(_Job):
         differing = [f"${name}" for name in names]
         if self._contents.kernel != this_process():
             differing += self._differing(loaded)
-            if files := log_handlers.files_in(self._settings.loggers):
-                files -= log_handlers.files_in(log_handlers.read())
-                differing += [f"the log file {file}" for file in sorted(files)]
             self._undo.callback(self._name_the_rest)
         else:  # the notebook may have gone on to the next configuration of a sweep
             configurations = [each for each in loaded if each.name in CONFIGURATIONS.for_module(each.module)]

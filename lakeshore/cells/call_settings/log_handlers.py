@@ -95,12 +95,6 @@ def _append_from_now_on(handler: Any) -> None:
         fcntl.fcntl(handler.stream, fcntl.F_SETFL, fcntl.fcntl(handler.stream, fcntl.F_GETFL) | os.O_APPEND)
 
 
-def files_in(loggers: list[Any]) -> set[str]:
-    """Return the log files in a result of `read`."""
-    handlers = (_Handler(*each) for logger in loggers for each in _Logger(*logger).handlers)
-    return {os.fsdecode(handler.target) for handler in handlers}.difference(_STREAMS)
-
-
 def set_levels(loggers: list[Any], package: str) -> None:
     """Set the levels of a package again, since its import may have set its defaults."""
     for wanted in map(_Logger._make, loggers):

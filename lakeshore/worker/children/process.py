@@ -258,7 +258,7 @@ class ChildRunner:
             self._discard()  # it has loaded another job's code
         run = partial(self._run_call, job, code, is_resumable=resumes(envelope.fn))
         is_first = self._child is None or not (self._child.n_jobs or self._child.n_ahead)
-        if is_first and self._spares.has_spare and stored_project(envelope).get("preloads"):
+        if is_first and self._spares.spare and stored_project(envelope).get("preloads"):
             self._discard()
             outcome = self._with_new_process(job, envelope, run)
         else:
@@ -295,8 +295,7 @@ class ChildRunner:
             if gpu_use.is_used_under(kept.child.pid):  # nothing tells whether this job needs that memory
                 self._end_values()
         child = self._child
-        is_new = child is not None and not (child.n_jobs or child.n_ahead) and child.alive()
-        if child is not None and is_new and not self._spares.has_spare:
+        if child is not None and not (child.n_jobs or child.n_ahead or self._spares.spare) and child.alive():
             self._child = None  # it is sooner ready than a first spare
             outcome = run(self._new_child(lambda: child))
         else:
@@ -491,7 +490,7 @@ class ChildRunner:
     def close(self) -> None:
         """Stop the children."""
         self._end_values()
-        self._spares.close()
+        self._spares.drop()
         if self._child is not None:
             self._child.close()
             self._child = None

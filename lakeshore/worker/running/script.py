@@ -9,8 +9,8 @@ from __future__ import annotations
 import atexit
 import contextlib
 import gc
-import inspect
 import io
+import itertools
 import math
 import sys
 import threading
@@ -47,7 +47,7 @@ class Script:
     def __init__(self) -> None:
         self.has_ended = False
         self._earlier = set(threading.enumerate())
-        self._earlier_modules = set(sys.modules)
+        self._last_module = next(reversed(sys.modules))  # a fork would have to copy the pages of all names
         self._modules: list[Any] = []
 
     @contextlib.contextmanager
@@ -118,7 +118,7 @@ class Script:
 
     def new_modules(self) -> list[str]:
         """Return the modules that the job has had to import itself."""
-        return [name for name in list(sys.modules) if name not in self._earlier_modules]
+        return list(itertools.takewhile(self._last_module.__ne__, reversed(sys.modules)))[::-1]
 
     def free_objects(self) -> None:
         """Run the finalizers that complete an archive or a database, once nothing needs the job's code."""
@@ -130,13 +130,12 @@ class Script:
             vars(module).clear()
         self._modules.clear()
         gc.collect()
-        remaining = gc.get_objects()  # which a library still refers to
-        kinds = {id(type(each)): type(each) for each in remaining}
-        finalizers = {key: inspect.getattr_static(kind, "__del__", None) for key, kind in kinds.items()}
-        for each in remaining:
-            if type(finalize := finalizers[id(type(each))]) is FunctionType:
-                with contextlib.suppress(Exception):  # Python only prints such an error
+        for each in gc.get_objects():  # those that a library still refers to
+            try:
+                if type(finalize := getattr(type(each), "__del__", None)) is FunctionType:
                     finalize(each)
+            except Exception:  # noqa: BLE001, S112 - Python only prints such an error
+                continue
         _call_on_files("close")
         if sys.platform != "win32":
             c_library().fflush(None)  # what C code has printed belongs in the log

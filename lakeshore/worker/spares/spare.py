@@ -13,7 +13,9 @@ from collections import deque
 from pathlib import Path
 from typing import Any
 
+from lakeshore.base.processes.identity import pid_namespace
 from lakeshore.planes.place import machine_id
+from lakeshore.worker import os_process
 from lakeshore.worker.children import pipe
 from lakeshore.worker.options import Rules
 from lakeshore.worker.spares import imports, plan
@@ -25,11 +27,15 @@ def _do_common_work() -> None:
 
     with contextlib.suppress(Exception):  # each job then meets the error itself
         machine_id()
+        pid_namespace()
         accesses.compile_patterns()
 
 
 class Spare:
     """Serves the messages of `lakeshore.worker.spares.supply`."""
+
+    own_libraries: bytes | None = None
+    """The `size_of_libraries` before any library of the user's."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
@@ -79,6 +85,7 @@ class Spare:
         rules = Rules(root=Path(), is_automatic=is_automatic, worker=worker)
         steps = plan.by_library(modules, [plan.OURS, *libraries])
         self._import(plan.OURS, steps.pop(plan.OURS, []), conditions, rules)
+        Spare.own_libraries = Spare.own_libraries or os_process.size_of_libraries()
         self._steps.extend((library, names, conditions, rules) for library, names in steps.items())
 
     def _import(self, library: str, modules: list[str], conditions: plan.Conditions, rules: Rules) -> None:

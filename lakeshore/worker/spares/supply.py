@@ -100,18 +100,13 @@ class Supply:
         self._start, self._rules, self._queue = start, rules, queue
         self._may_fork = may_fork and sys.platform == "linux"
         self._takes_libraries = rules.allow_pickled and os.environ.get("LAKESHORE_PRELOAD") != "0"
-        self._spare: _Spare | None = None
+        self.spare: _Spare | None = None
         self._plan = _NOTHING
         self._planned_at = 0.0
         self._owner: str | None = None  # of the last job
         self._reported: Conditions | None = None  # by the last job
         self._file_version: FileVersion | None = None
         self._refused: set[str] = set()  # the modules whose import has ended a spare
-
-    @property
-    def has_spare(self) -> bool:
-        """Whether a spare has been started."""
-        return self._spare is not None
 
     def expect_jobs(self) -> None:
         """Start a spare before any notebook or job has asked for one."""
@@ -122,7 +117,7 @@ class Supply:
         """Have a spare follow the plan. Queued jobs may be older than a notebook's plan, which thus waits."""
         if is_idle:
             self._read_notebooks_plan()
-        elif self._spare is not None:
+        elif self.spare is not None:
             return
         if time.time() - self._planned_at > KEPT_SECONDS:
             self.forget()
@@ -151,9 +146,9 @@ class Supply:
                 spare.n_users += 1
                 return child
         elif may_fork is not None and not spare.has_forks:
-            self._spare = None
+            self.spare = None
             return spare.child
-        self._drop(has_failed=may_fork is None and is_wanted())
+        self.drop(has_failed=may_fork is None and is_wanted())
         return self._start()
 
     def start_plain(self) -> ChildProcess:
@@ -173,12 +168,8 @@ class Supply:
         """End the spare's use of libraries, until a job or a notebook names them again."""
         if self._plan.libraries:
             self._plan = self._plan._replace(conditions=_NOTHING.conditions, libraries=[])
-        if self._spare is not None and self._spare.libraries:
-            self._drop()
-
-    def close(self) -> None:
-        """End the spare, once its forks have ended."""
-        self._drop()
+        if self.spare is not None and self.spare.libraries:
+            self.drop()
 
     def _adopt(self, plan: Plan, at: float | None = None) -> None:
         self._planned_at = at or time.time()
@@ -201,16 +192,16 @@ class Supply:
         self._adopt(Plan(conditions, libraries if conditions.folder else [], []))
 
     def _suitable_spare(self) -> _Spare:
-        spare = self._spare
+        spare = self.spare
         if spare is not None:
             spare.read()
             if not spare.child.alive():
-                self._drop(has_failed=True)
+                self.drop(has_failed=True)
             elif spare.packages != _package_folders() or not self._may_go_on(spare):
-                self._drop()
-        if self._spare is None:
-            self._spare = _Spare(self._start())
-        return self._spare
+                self.drop()
+        if self.spare is None:
+            self.spare = _Spare(self._start())
+        return self.spare
 
     def _may_go_on(self, spare: _Spare) -> bool:
         if spare.has_forks and (spare.pending or not spare.libraries.issuperset(self._libraries())):
@@ -232,8 +223,7 @@ class Supply:
             return []
         spare.plan = plan
         libraries = self._libraries()
-        wanted = {OURS, *libraries}
-        modules = [name for name in plan.modules if library_of(name) in wanted]
+        modules = [name for name in plan.modules if library_of(name) in (OURS, *libraries)]
         modules = [name for name in modules if name not in spare.asked and name not in self._refused]
         if not modules and not is_new:
             return []
@@ -244,8 +234,9 @@ class Supply:
         packed = Plan(plan.conditions, libraries, modules).packed()
         return [["import", packed, self._rules.is_automatic, self._rules.worker, self._may_fork]]
 
-    def _drop(self, *, has_failed: bool = False) -> None:
-        spare, self._spare = self._spare, None
+    def drop(self, *, has_failed: bool = False) -> None:
+        """End the spare, once its forks have ended."""
+        spare, self.spare = self.spare, None
         if spare is None:
             return
         if has_failed and spare.refused is not None:
@@ -256,6 +247,7 @@ class Supply:
         elif has_failed:  # a crash, or the system has killed it for its memory
             self._refused.update(spare.pending[:1])
             self.forget()
+            self._planned_at = 0.0  # the next one waits for a job, since it may fail too
         spare.release()
 
     @functools.cached_property
