@@ -49,6 +49,7 @@ class Script:
         self._earlier = set(threading.enumerate())
         self._last_module = next(reversed(sys.modules))  # a fork would have to copy the pages of all names
         self._modules: list[Any] = []
+        self._files: list[Any] = []  # a collection might finalize a file before what wraps it
 
     @contextlib.contextmanager
     def awaiting_threads(self, state: RunState) -> Iterator[None]:
@@ -96,10 +97,11 @@ class Script:
         """Run the exit handlers and flush all files. A stopped job and kept values postpone the handlers."""
         imported = map(sys.modules.get, self.new_modules())
         self._modules = [*modules, *filter(is_own_source, imported)]
-        if not is_stopped:  # only the worker knows whether another attempt may be writing the same files
-            if not has_kept_values():
-                self.run_handlers(has_failed=has_failed)
-            _call_on_files("flush")
+        if not (is_stopped or has_kept_values()):
+            self.run_handlers(has_failed=has_failed)
+        files = _open_files()
+        _call("flush", [] if is_stopped else files)  # only the worker knows of another attempt at them
+        self._files = files if is_stopped or self.has_ended else []
 
     def run_handlers(self, *, has_failed: bool) -> None:
         """Shut down the pools, unless a thread is still working, and run the exit handlers."""
@@ -124,11 +126,10 @@ class Script:
         """Run the finalizers that complete an archive or a database, once nothing needs the job's code."""
         from lakeshore.functions.project.loader import hand_over  # other children do not need it
 
-        _call_on_files("flush")  # a collection may finalize a file before its buffer
+        self._files = _open_files()
         hand_over()
         for module in reversed(self._modules):
             vars(module).clear()
-        self._modules.clear()
         gc.collect()
         for each in gc.get_objects():  # those that a library still refers to
             try:
@@ -136,7 +137,7 @@ class Script:
                     finalize(each)
             except Exception:  # noqa: BLE001, S112 - Python only prints such an error
                 continue
-        _call_on_files("close")
+        _call("close", self._files)
         if sys.platform != "win32":
             c_library().fflush(None)  # what C code has printed belongs in the log
 
@@ -177,11 +178,17 @@ def _is_idle_in_pool(thread: threading.Thread) -> bool:
     return bool(frame.f_locals["work_queue"].empty()) and frame.f_locals.get("work_item") is None
 
 
-def _call_on_files(method: str) -> None:
-    """Call a method of each file that the job has open for writing, on wrappers before what they wrap."""
-    files = [each for each in gc.get_objects() if issubclass(type(each), _FILE)]
-    files.sort(key=lambda file: (isinstance(file, io.RawIOBase), isinstance(file, io.BufferedWriter)))
+def _open_files() -> list[Any]:
+    """Return the files that the job has open for writing, with wrappers before what they wrap."""
+    files = []
+    for file in [each for each in gc.get_objects() if issubclass(type(each), _FILE)]:
+        with contextlib.suppress(Exception):  # it is closed, or has no descriptor
+            files += [file] if file.writable() and file.fileno() > 2 else []
+    layers = (io.RawIOBase, (io.BufferedWriter, io.BufferedRandom), io.BufferedIOBase)
+    return sorted(files, key=lambda file: [isinstance(file, layer) for layer in layers])
+
+
+def _call(method: str, files: list[Any]) -> None:
     for file in files:
-        with contextlib.suppress(Exception):  # it is closed or has no descriptor. Python ignores errors too
-            if file.writable() and file.fileno() > 2:
-                getattr(file, method)()
+        with contextlib.suppress(Exception):  # Python ignores such an error too
+            getattr(file, method)()
