@@ -132,11 +132,6 @@ def _prepare() -> None:
     posix.after_fork(_event_listeners.clear)
 
 
-def compile_patterns() -> None:
-    """Have `re` cache what the hook will probably need. The environment may still change until then."""
-    _not_the_users.__wrapped__()
-
-
 def install_hook() -> None:
     """Install the audit hook, unless this process has it."""
     global _has_hook

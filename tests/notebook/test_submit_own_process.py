@@ -224,9 +224,9 @@ def test_a_job_has_the_time_zone_of_its_notebook(nb):
 
 def test_the_output_and_the_exit_handlers_of_c_code_are_completed(nb):
     cell = """
-import ctypes
+import ctypes, msgpack, shutil
 def train():
-    import sqlite3  # a library that could have such a handler
+    ctypes.CDLL(shutil.copy(msgpack._cmsgpack.__file__, "./own.so"))  # a library that could have a handler
     c = ctypes.CDLL(None)
     c.printf(b"from C")
     c.strdup.restype = ctypes.c_void_p

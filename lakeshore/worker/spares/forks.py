@@ -129,8 +129,6 @@ def _fork() -> int:
 
 def _has_threads() -> bool:
     """Return whether a fork would lack a thread. Some libraries, such as OpenBLAS, end theirs for a fork."""
-    if not _other_threads():
-        return False
     if not (pid := _fork()):
         os._exit(0)
     os.kill(pid, signal.SIGKILL)  # it may be stuck at a lock of such a thread

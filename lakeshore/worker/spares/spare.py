@@ -28,7 +28,7 @@ def _do_common_work() -> None:
     with contextlib.suppress(Exception):  # each job then meets the error itself
         machine_id()
         pid_namespace()
-        accesses.compile_patterns()
+        accesses._not_the_users.__wrapped__()  # only for the cache of `re`: a job has other variables
 
 
 class Spare:
