@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from lakeshore.base import hooks, once_hooks
+    from lakeshore.calls import environment, job, sending, subprocesses
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.ipython_cell import submit_cell
     from lakeshore.cell_jobs.reuse.call_identity import identify
@@ -41,6 +42,10 @@ if TYPE_CHECKING:
     from lakeshore.worker.thread import start_worker
 
     hooks.apply_surroundings = applied
+    hooks.describe_parcel = sending.describe
+    hooks.file_of_variables = environment.file_of_variables
+    hooks.parcel_call = job.ParcelCall
+    hooks.reduce_for_process = subprocesses.reduce
     hooks.as_variable = as_variable
     hooks.keeping_generators = kept
     hooks.read_surroundings = read

@@ -72,6 +72,10 @@ start_worker: _StartWorker = _lazy("worker.thread", "start_worker")
 submit_ipython_cell: _SubmitCell = _lazy("cell_jobs.ipython_cell", "submit_cell")
 
 # What a call gets and returns.
+describe_parcel: Callable[[Any, Any, str, Any, Any, dict[Any, Any]], Any] = _lazy("calls.sending", "describe")
+file_of_variables: Callable[[Any], str | None] = _lazy("calls.environment", "file_of_variables")
+parcel_call: Callable[[Any], Any] = _lazy("calls.job", "ParcelCall")
+reduce_for_process: Callable[[Any], tuple[Any, ...]] = _lazy("calls.subprocesses", "reduce")
 apply_surroundings: Callable[[Any, Callable[[str], object], bool, bool], AbstractContextManager[Any]]
 apply_surroundings = _lazy("cells.call_settings.job", "applied")
 read_surroundings: Callable[[Any, Any, dict[Any, Any], Callable[[], Iterable[str]], Collection[str]], Any]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import builtins
 import contextlib
 import copyreg
 import difflib
 import inspect
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from types import FunctionType
@@ -18,7 +19,7 @@ from lakeshore.base import hooks
 from lakeshore.base.warning import warn_user
 from lakeshore.context import active_context
 from lakeshore.errors import PackError, TransportError
-from lakeshore.functions import uses
+from lakeshore.functions import submitter, uses
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.deferred import has_lazy_annotations, without_annotations
 from lakeshore.functions.job_name import JobName
@@ -33,7 +34,9 @@ from lakeshore.planes.place import working_folder
 from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
 from lakeshore.wire.content import Split
 from lakeshore.wire.envelope import ACCEPTS
+from lakeshore.wire.origin import is_submitted_call
 from lakeshore.wire.ranks import check_ranks, on_ranks
+from lakeshore.wire.resumable import Resume, resuming
 from lakeshore.wire.versions import WIRE_VERSION
 
 if TYPE_CHECKING:
@@ -44,6 +47,8 @@ if TYPE_CHECKING:
 MAX_RETRIES = 100
 MAX_BACKOFF = 86400.0
 TRANSPORTS = ("auto", "ref", "pickle")
+TRIAL = "trial"
+"""The id of an envelope that is only measured."""
 
 
 def _is_int(value: object) -> bool:
@@ -205,6 +210,16 @@ def _check_resumable(fn: Callable[..., Any]) -> None:
             f"{label_of(fn)}() is async, so it cannot resume from snapshots. Submit it without resume, and "
             "save its progress with run.checkpoint."
         )
+
+
+class Described(NamedTuple):
+    """A call as a parcel: the envelope's `fn`, the arguments that stay outside, and further options."""
+
+    fn: dict[str, Any]
+    args: list[Any]
+    kwargs: dict[str, Any]
+    cfg: dict[str, Any]
+    resume: Resume | None
 
 
 _NO_ARGS, _NO_KWARGS = pack([]), pack({})
@@ -430,6 +445,33 @@ class Thunk:
         self._shared = shared
         return self
 
+    @property
+    def cfg(self) -> JobConfig:
+        """The entries of `with_cfg`. For internal use."""
+        return self._cfg
+
+    @property
+    def pool(self) -> str:
+        """What identifies the executor that the call belongs to, if any. For internal use."""
+        return ""
+
+    def with_later(self, batch: Mapping[Any, Any]) -> Sequence[Thunk]:
+        """Return this call, and those of a batch that can share its parcel. For internal use."""
+        calls: Sequence[Thunk] = batch.get(Thunk, ())
+        return calls[calls.index(self) :] if self in calls else [self]
+
+    def has_wire_arguments(self, plane: Plane | None) -> bool:
+        """Return whether all arguments stay in the envelope, for workers that refuse pickles."""
+        from lakeshore.functions.pooled import needs_pickle
+
+        if plane is None or by_reference(self.fn) is None or plane.trusted:
+            return False
+        try:
+            pack_apart(self._arguments(), split=Split(lambda: True))
+        except PackError:
+            return False
+        return not needs_pickle(self._arguments())
+
     def __envelope__(
         self,
         *,
@@ -464,6 +506,8 @@ class Thunk:
         transport = self.options.transport or "auto"
         if self.options.resume:
             _check_resumable(fn)
+        if is_submitted_call(self._cfg):
+            return self._as_parcel(id, plane, key, parent, {} if shared is None else shared, split)
         has_project = "process" not in self._cfg  # a `run` cell has its own modules and settings
         strings = sending.names_in([*self.args, *self.kwargs.values()]) if has_project else None
         known = self._shared if shared is None else self._known_in(shared, strings)
@@ -561,6 +605,63 @@ class Thunk:
             needs = self._needs_beyond(described.get("needs"))
             call = sending.Call(self.fn, self._arguments, needs, cfg)
             described = sending.with_project(described, call, plane, split, batch)
+        return self._finished(id, described, args, kwargs, cfg, plane, key, parent, shared, split)
+
+    def _as_parcel(
+        self,
+        id: str,
+        plane: Plane | None,
+        key: str | None,
+        parent: str | None,
+        batch: dict[Any, Any],
+        split: Split | None,
+    ) -> Envelope:
+        cfg = self.options.cfg()
+        transport = self.options.transport or "auto"
+        reference = None if transport == "pickle" else by_reference(self.fn)
+        remote = None if plane is None or transport == "pickle" else capabilities(plane).remote
+        if remote is not None:
+            from lakeshore.functions.project import sending
+
+            if (with_code, self.fn.__class__, builtins.id(self.fn)) not in batch:
+                pushed = None if sending.needs_owners_folder(self.fn, remote) else with_code(self.fn, remote)
+                batch[with_code, self.fn.__class__, builtins.id(self.fn)] = pushed
+            if pushed := batch[with_code, self.fn.__class__, builtins.id(self.fn)]:
+                reference, cfg["code"] = pushed
+        made: Described = hooks.describe_parcel(self, reference, id, plane, split, batch)
+        args = b"".join(pack_apart(made.args, at="args", split=split).whole())
+        kwargs = b"".join(pack_apart(made.kwargs, at="kwargs", split=split).whole())
+        described = self._with_uses(made.fn, batch, has_code="code" in cfg)
+        if kernel := submitter.kernel():
+            described = {**described, "kernel": kernel}
+        if self.options.ranks:
+            from lakeshore.functions import fixed_ranks  # few jobs have ranks
+
+            if described["kind"] != "ref":  # otherwise each rank imports the module
+                fixed_ranks.check_function(self.fn)
+            described = on_ranks(described, self.options.ranks)
+        if made.resume is not None:
+            described = resuming(described, made.resume | {"kind": described["kind"]})
+        if self.args and (signature := _signature(self.fn)) is not None:
+            cfg["params"] = signature.names[: len(self.args)]
+        if (setup := logging_setup()) is not None:
+            cfg["logging"] = setup
+        cfg.update(cast("JobConfig", made.cfg) | self._cfg)
+        return self._finished(id, described, args, kwargs, cfg, plane, key, parent, batch, split)
+
+    def _finished(
+        self,
+        id: str,
+        described: dict[str, Any],
+        args: bytes,
+        kwargs: bytes,
+        cfg: JobConfig,
+        plane: Plane | None,
+        key: str | None,
+        parent: str | None,
+        shared: dict[Any, Any] | None,
+        split: Split | None,
+    ) -> Envelope:
         has_clients = "clients" in described
         placement = None if plane is None else host_of(plane).placement()
         if placement is not None:
@@ -624,6 +725,10 @@ class Thunk:
     def _needs_beyond(self, of_function: Needs | None) -> Needs | None:
         """Return what the call needs from the user's project, given what its function does."""
         return of_function
+
+    def arguments(self) -> list[Any]:
+        """Return the values that the function is called with. For internal use."""
+        return self._arguments()
 
     def _arguments(self) -> list[Any]:
         """Return the values that the function is called with, which may name files."""

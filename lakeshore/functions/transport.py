@@ -77,7 +77,7 @@ WHOLE_CELL = "_lakeshore_cell"
 _named_parts: WeakKeyDictionary[Split, set[str]] = WeakKeyDictionary()
 _with_keys: WeakSet[Split] = WeakSet()
 
-_RUNTIME = {
+RUNTIME = {
     "python": platform.python_version(),
     "impl": sys.implementation.name,
     "cloudpickle": cloudpickle.__version__,
@@ -154,11 +154,9 @@ def describe(
     size = len(blob) + sum(view.nbytes for view in buffers)
     is_split = is_full or (size >= LARGE and split is not None and split.is_possible())
     if size > WARN_BYTES and not is_split:
-        _check_size(body, args, kwargs, size, capture_limit)
+        check_size(body, args, kwargs, size, capture_limit)
     needs = pickler.result() if has_project else None
-    for name in capture.undefined(pickler.functions):
-        place = f"{capture.line_of(name)}: {name.name!r} is not defined, so the job will fail at this line"
-        warn_user(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
+    warn_of_undefined(pickler.functions)
     _warn_of_left_parts(pickler, split)
     _warn_of_environment(pickler)
     described: dict[str, Any] = {
@@ -167,7 +165,7 @@ def describe(
         "source": source,
         "qualname": qualname,
         "where": place,
-        "runtime": dict(_RUNTIME),
+        "runtime": dict(RUNTIME),
     }
     imports = (uses.imports_of(function.__code__) for function in pickler.functions)
     if modules := uses.installed(pickler.used).union(*imports):
@@ -183,6 +181,13 @@ def describe(
     if is_plain and pickler.by_name_only and not is_split and (needs is None or needs.is_lasting):
         cache.keep(body, described, pickler.functions, is_call=strings is not None)
     return described
+
+
+def warn_of_undefined(functions: Sequence[FunctionType]) -> None:
+    """Name the globals that some functions of a notebook or a script lack."""
+    for name in capture.undefined(functions):
+        place = f"{capture.line_of(name)}: {name.name!r} is not defined, so the job will fail at this line"
+        warn_user(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
 
 
 def _warn_of_left_parts(pickler: Pickler, split: Split | None) -> None:
@@ -343,7 +348,7 @@ class _Call(NamedTuple):
                 split.trials.add(trial)
         size = len(blob) + sum(view.nbytes for view in buffers)
         if self.limit is not None and size > self.limit:
-            _check_size(self.body, self.args, self.kwargs, size, self.limit)
+            check_size(self.body, self.args, self.kwargs, size, self.limit)
         return pickled
 
 
@@ -387,7 +392,7 @@ def capture_report(
     return sorted(rows.values(), key=lambda row: -row[2])
 
 
-def _check_size(
+def check_size(
     fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], size: int, limit: int | None
 ) -> None:
     """Warn about a large function, or reject it if it exceeds `limit`. Both list the largest captures."""
@@ -423,6 +428,18 @@ def _capture_error(
             return True
         return False
 
+    return refusal(fn, args, kwargs, culprit, error, fails)
+
+
+def refusal(
+    fn: Callable[..., Any],
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    culprit: object,
+    error: Exception,
+    fails: Callable[[object], bool],
+) -> CaptureError:
+    """Return the error for a call whose pickling has failed. `fails` tells whether a part is to blame."""
     reason = str(error) if isinstance(error, (Culprit, Unportable)) else f"{type(error).__name__}: {error}"
     names = list(capture.captured(fn, args, kwargs))
     if isinstance(error, RecursionError):  # a notebook takes half a minute to render a thousand frames
@@ -545,6 +562,8 @@ def _load(
             "control plane, because unpickling can run arbitrary code. To accept them, start the worker "
             "with --allow-pickled or use run_worker(..., allow_pickled=True)."
         )
+    if "parcel" in fn:  # a worker that accepts pickles loads it with `lakeshore.calls.job`
+        raise TransportError(f"{name!r} cannot run here, because the worker cannot start a process for it.")
     last = _last
     key = (blob, fn.get("hash"), fn.get("runtime"), fn.get("sources"), fn.get("content"), runtime_policy)
     is_known = last.key == key
@@ -563,19 +582,10 @@ def _load(
     is_small = not buffers and len(blob) <= _SMALL
     try:
         loaded = loads(buffers.pop(0) if buffers and not blob else blob, buffers)
-    except ImportError as error:
-        missing = getattr(error, "name", None) or str(error)
-        raise NotImportable(
-            f"{name!r} needs {missing!r}, which this worker cannot import ({error}). "
-            f"{_differences(fn) or 'Install it on the worker.'}"
-        ) from error
     except (DispatchError, PickleRefused):  # from fetching another job's result for an argument
         raise
     except Exception as error:  # loading runs the user's code, which may raise anything
-        raise TransportError(
-            f"cannot load the pickle of {name!r} on this worker: {type(error).__name__}: {error}"
-            f"{f'. {differences}' if (differences := _differences(fn)) else ''}"
-        ) from error
+        raise load_error(fn, error) from error
     if not callable(loaded):
         raise TransportError(f"the pickle of {name!r} contains a {type(loaded).__name__}, not a function")
     if not is_known:
@@ -593,6 +603,20 @@ def _load(
     return loaded  # type: ignore[no-any-return]
 
 
+def load_error(fn: Mapping[str, Any], error: Exception) -> Exception:
+    """Return the error for a call that this worker has failed to unpickle."""
+    name, differences = fn.get("qualname"), _differences(fn)
+    if isinstance(error, ImportError):
+        return NotImportable(
+            f"{name!r} needs {error.name or str(error)!r}, which this worker cannot import ({error}). "
+            f"{differences or 'Install it on the worker.'}"
+        )
+    return TransportError(
+        f"cannot load the pickle of {name!r} on this worker: {type(error).__name__}: {error}"
+        f"{f'. {differences}' if differences else ''}"
+    )
+
+
 def _differences(fn: Mapping[str, Any]) -> str:
     """Say how this worker's packages differ from those that a function uses, or return ""."""
     packages = tuple(package for package in Requirements.of(fn).packages if package.name)
@@ -608,12 +632,12 @@ def check_runtime(name: object, runtime: object, *, exact: bool) -> None:
     for key, what, parts in rules:
         their_version, our_version = (
             str(versions.get(key)).lower().split(".")[: None if exact else parts]
-            for versions in (theirs, _RUNTIME)
+            for versions in (theirs, RUNTIME)
         )
         if their_version != our_version:
             raise RuntimeMismatch(
                 f"{name!r} was pickled with {what} {theirs.get(key)}, but this worker runs {what} "
-                f"{_RUNTIME[key]} (runtime_policy={'strict' if exact else 'minor'!r}). Run a worker with "
+                f"{RUNTIME[key]} (runtime_policy={'strict' if exact else 'minor'!r}). Run a worker with "
                 f"{what} {theirs.get(key)}. If it shares GPUs with other workers, start all of them with "
                 "--exclusive. Alternatively, put the function in an installed module and submit it by "
                 "reference, so that the worker imports it instead of unpickling it."

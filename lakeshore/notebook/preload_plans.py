@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from IPython.core.getipython import get_ipython
 
-from lakeshore.base import posix
+from lakeshore.base import hooks, posix
 from lakeshore.base.patching import tolerating
 from lakeshore.base.processes.identity import this_process
 from lakeshore.errors import LakeshoreError
@@ -64,9 +64,7 @@ def _write(path: Path, plane: Plane, folder: str) -> None:
     libraries = list(preloads.of_notebook())
     file = None
     if libraries:
-        from lakeshore.cells.call_settings.sender import file_of_variables  # it would delay a worker's start
-
-        file = file_of_variables(get_ipython(), plane)
+        file = hooks.file_of_variables(plane)
     conditions = plans.Conditions("", file, folder, this_process())
     modules = plans.loaded_modules(list(sys.modules), libraries)
     packed = plans.Plan(conditions, libraries, modules).packed()

@@ -33,6 +33,7 @@ from lakeshore.functions import copies
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
 from lakeshore.functions.project import withheld
+from lakeshore.functions.reference import from_registry
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire import resumable
 from lakeshore.wire.notice import KIND as NOTICE
@@ -157,6 +158,7 @@ class _Run:
         self._checkpointer = Checkpointer(state, packer, self._uploads, self.results)
         self._logger: Logger | None = None
         self.project: JobProject | None = None
+        self.parcel: Any = None
         self.post_mortem: bytes | None = None
 
     def steps(self) -> Done | Failed:
@@ -181,6 +183,8 @@ class _Run:
         fn = self._state.envelope.fn
         if fn.get("kind") == NOTICE:
             return self._notify()
+        if "parcel" in fn and self._takes_parcel():
+            return self._call_parcel(mount, relocate)
         if "project" not in fn and "pooled" not in fn and self._state.rules.rank is None:
             return self._call_recording(mount, relocate, None)
         project = self.project = JobProject(
@@ -198,6 +202,32 @@ class _Run:
                 self._end_script(project, outcome)
                 with self._state.cancel.postponed():
                     project.close()
+
+    def _takes_parcel(self) -> bool:
+        """Return False if the worker has its own version of the function, or refuses pickles."""
+        fn, rules = self._state.envelope.fn, self._state.rules
+        if rules.registry and not fn.get("bound") and from_registry(rules.registry, fn):
+            return False
+        if not rules.allow_pickled and fn["parcel"].get("environment", {}).get("variables"):
+            self._state.note(
+                "this job lacks the notebook's environment variables and settings, because its worker was "
+                "started without --allow-pickled"
+            )
+        return rules.allow_pickled
+
+    def _call_parcel(self, mount: Mount | None, relocate: MoveCall | None) -> Done | Failed:
+        call = self.parcel = hooks.parcel_call(self._state)
+        outcome = None
+        try:
+            outcome = self._call_recording(mount, relocate, None)
+            return outcome
+        finally:
+            if not self._state.is_forked():
+                if self._script is not None:
+                    has_failed, is_stopped = not isinstance(outcome, Done), self._state.cancel.stopping()
+                    self._script.end(call.modules, has_failed=has_failed, is_stopped=is_stopped)
+                with self._state.cancel.postponed():
+                    call.close()
 
     def _end_script(self, project: JobProject, outcome: Done | Failed | None) -> None:
         """Run the exit handlers while the job has its modules, and before its files are collected."""
@@ -225,7 +255,7 @@ class _Run:
     def _using_clients(self) -> AbstractContextManager[object]:
         """Return the context for a call that has clients, or whose snapshots may have some."""
         fn, rules = self._state.envelope.fn, self._state.rules
-        if not rules.allow_pickled or not ("clients" in fn or resumable.resumes(fn)):
+        if not rules.allow_pickled or "parcel" in fn or not ("clients" in fn or resumable.resumes(fn)):
             return _NO_CONTEXT
         return hooks.using_clients(fn, self._state.note, rules.is_child)
 
@@ -249,13 +279,24 @@ class _Run:
                 if project is not None:
                     project.open(mount, may_move=self._may_move)
                 described = resumable.to_load(envelope.fn)
-                fn = loading.function(described, loading.rules_for(described, rules, project), mount, opener)
+                if self.parcel is not None:
+                    self.parcel.open(mount, may_move=self._may_move)
+                    if described["kind"] == "ref" and not self.parcel.has_source_of(described["module"]):
+                        loading.function(described, rules, mount, opener)  # the worker's rules apply to it
+                    args, kwargs = loading.arguments(envelope, opener)
+                    fn = self.parcel.load(args, kwargs)
+                else:
+                    fn = loading.function(
+                        described, loading.rules_for(described, rules, project), mount, opener
+                    )
             self._state.names = getattr(fn.fn if isinstance(fn, BodyWrapper) else fn, "__globals__", {})
-            args, kwargs = loading.arguments(envelope, opener)
+            if self.parcel is None:
+                args, kwargs = loading.arguments(envelope, opener)
             move_back = None
             if relocate is not None and not envelope.cfg.get("lazy_content"):  # a cell moves its own paths
                 parts = [fn, args, kwargs]
-                move_back = relocate(parts) if project is None else project.moved(relocate, parts)
+                mover = self.parcel or project
+                move_back = relocate(parts) if mover is None else mover.moved(relocate, parts)
         except (*_REFUSALS, OutdatedProcess) as exc:
             if isinstance(exc, ContentError) and self._state.cancel.reason is not None:
                 raise  # the download was interrupted
@@ -282,6 +323,8 @@ class _Run:
         with context as run, logs_as(setup) if isinstance(setup, dict) else _NO_CONTEXT:
             self.outputs.begin(run.root)
             in_settings = _NO_CONTEXT if project is None else project.settings
+            if self.parcel is not None:
+                in_settings = self.parcel.running()
             threads = _NO_CONTEXT if self._script is None else self._script.awaiting_threads(self._state)
             with self._keeping_variables(), spares, in_settings, self._reporting_writes(), threads:
                 value = call(

@@ -39,7 +39,7 @@ def kernel_of(envelope: Envelope) -> str:
     match envelope.fn:
         case {"project": {"surroundings": {"kernel": str(kernel)}}}:
             return kernel
-    return ""
+    return str(envelope.fn.get("kernel", ""))
 
 
 def has_copies(envelope: Envelope) -> bool:

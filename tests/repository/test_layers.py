@@ -26,7 +26,7 @@ LAYERS = {
     8: "notebook_jobs cells",
     9: "notebook stored_loaders cell_jobs.reuse",
     10: "pools cell_jobs",
-    11: "executor joblib agent daemon magics",
+    11: "calls executor joblib agent daemon magics",
     12: "kernel",
     13: "cli integrations",
     14: "__init__ hook_targets",

@@ -27,7 +27,6 @@ from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Lookups
 from lakeshore.cells.resident.footprints import tensors_among
-from lakeshore.cells.shell import read_settings
 from lakeshore.functions import windows
 from lakeshore.functions.guessed import definition_has_credential
 from lakeshore.functions.project.module_origins import Origin
@@ -76,7 +75,7 @@ class Collector:
     """
 
     def __init__(
-        self, shell: Any, table: Table, job_inputs: JobInputs, origins: Mapping[str, Origin]
+        self, hidden: Mapping[str, Any], table: Table, job_inputs: JobInputs, origins: Mapping[str, Origin]
     ) -> None:
         self.job_inputs = job_inputs
         self.unavailable: dict[str, str] = {}
@@ -85,10 +84,10 @@ class Collector:
         self.texts: set[str] = set()
         self.modules: set[str] = set()
         self._origins = origins
-        self._shell = shell
+        self._hidden = hidden  # the variables that IPython has defined
         self._table = table
         self._variables = variables_in(table.namespace)
-        if self._variables.get("open") is shell.user_ns_hidden.get("open"):  # IPython's wrapper
+        if self._variables.get("open") is hidden.get("open"):  # IPython's wrapper
             self._variables.pop("open", None)
         self._limits: dict[str, float] = {}
         self._reads_any = False
@@ -105,13 +104,13 @@ class Collector:
         self.firm: set[str] = set()
         self.reads_any = False
 
-    def collect(self, code: Code, without: Collection[str]) -> Lookups:
+    def collect(self, code: Code, without: Collection[str], settings: Mapping[str, Any]) -> Lookups:
         """Add the settings and the variables for a cell, `without` some spare ones."""
         for name in code.replay["rebuilt"] if code.replay else ():
             self._variables.pop(name, None)
         guesses = Guesses(code, self._variables)
         self._required = code.reads.keys()
-        for name, value in read_settings(self._shell).items():
+        for name, value in settings.items():
             self._add(name, value, loose=True)
         self._own = code.own
         for name in (*code.reads, LAZY_MODULES):
@@ -125,7 +124,7 @@ class Collector:
         for name in sorted(self._postponed):
             self._want(name)
         lookups = self._want_spares(code, guesses, without)
-        if self._has_graph and self.job_inputs.link.mirror.last_job is not None:
+        if self._has_graph and self.job_inputs.may_have_graph():
             # `loss.backward()` changes parameters that the cell does not name, if the worker has the graph.
             for name, value in self._variables.items():
                 is_wanted = name in self.packer.probes or name in self.job_inputs.claims
@@ -136,8 +135,7 @@ class Collector:
         self._want_named_modules(code)
         self._want_changed_modules()
         self._note_withheld_changes()
-        hidden = self._shell.user_ns_hidden
-        unsent = self._variables.keys() - self._sent() - code.own - code.deletes - hidden.keys()
+        unsent = self._variables.keys() - self._sent() - code.own - code.deletes - self._hidden.keys()
         self.unavailable |= dict.fromkeys(self._credentials - self._sent(), _CREDENTIAL)
         lookups["unsent"] = sorted(unsent - {"_lakeshore"})
         return lookups
@@ -199,7 +197,7 @@ class Collector:
 
     def _want_linked(self) -> None:
         """Add the variables that the cell can change through the values that it gets."""
-        unsent = self._variables.keys() - self._sent() - self._shell.user_ns_hidden.keys() - _OF_IPYTHON
+        unsent = self._variables.keys() - self._sent() - self._hidden.keys() - _OF_IPYTHON
         candidates = {name: self._variables[name] for name in sorted(unsent)}
         others = {name: value for name, value in candidates.items() if type(value) is not Placeholder}
         for name in linked_variables(self.packer.probes.values(), others):
@@ -208,7 +206,7 @@ class Collector:
 
     def _want_all(self) -> None:
         """Add all variables that are small."""
-        hidden = self._shell.user_ns_hidden
+        hidden = self._hidden
         for name, value in self._variables.items():
             is_output = name.startswith("_") and name in hidden and hidden[name] is value
             if not is_output and name not in _OF_IPYTHON and not name.startswith("_lakeshore"):
@@ -232,7 +230,7 @@ class Collector:
             elif self._is_guessing and is_possible_credential(name, value):
                 self._withhold(name)
             else:
-                self._add(name, windows.as_imported(name, value, self._shell.user_ns), limit=limit)
+                self._add(name, windows.as_imported(name, value, self._table.namespace), limit=limit)
 
     def _withhold(self, name: str) -> None:
         self._credentials.add(name)

@@ -36,6 +36,7 @@ from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource
 from lakeshore.cells.settings import environment, of_notebook, unread
+from lakeshore.cells.shell import read_settings
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
 from lakeshore.functions.uses import imports_of
@@ -164,8 +165,8 @@ def collect(
     namespace = shell.user_ns
     table = Table(namespace, shares_files=job_inputs.link.is_local)
     own = Modules.of(shell, code)
-    collector = Collector(shell, table, job_inputs, own.origins)
-    lookups = collector.collect(code, options.without)
+    collector = Collector(shell.user_ns_hidden, table, job_inputs, own.origins)
+    lookups = collector.collect(code, options.without, read_settings(shell))
     packer = collector.packer
     names = [name for name in packer.probes if Kind.VARIABLE.includes(name)]
     texts = [*code.texts, *collector.texts]
@@ -192,7 +193,7 @@ def collect(
     required = code.reads.keys() & collector.firm
     _check_sent(required, left, code)
     if options.is_hosted and not job_inputs.link.is_local:
-        _check_far_clients(packer, required.intersection(names))
+        check_far_clients(packer, required.intersection(names))
     lending.lend(table.numbers)
 
     in_code = list(texts)
@@ -251,7 +252,7 @@ def collect(
         may_retry=options.may_retry,
         lookups=lookups,
     )
-    used = _used_modules(code, collector, job_inputs)
+    used = used_modules(code, collector)
     codes = [code.compiled, *filter(None, map(compile_source, code.inner)), *collector.codes]
     EditableUse(used.union(collector.modules, *map(modules_imported, codes)), own.origins).add_to(
         cell, editable
@@ -300,7 +301,7 @@ def _check_sent(required: Collection[str], left: dict[str, str], code: Code) -> 
         )
 
 
-def _check_far_clients(packer: Packer, names: set[str]) -> None:
+def check_far_clients(packer: Packer, names: set[str]) -> None:
     """Raise for a client that another machine cannot create."""
     for name in sorted(names & packer.probes.keys()):
         for reference in packer.hidden.used[name] if packer.hidden else ():
@@ -313,7 +314,7 @@ def _check_far_clients(packer: Packer, names: set[str]) -> None:
                 )
 
 
-def _used_modules(code: Code, collector: Collector, job_inputs: JobInputs) -> set[str]:
+def used_modules(code: Code, collector: Collector) -> set[str]:
     """Return `Inputs.used`. Library settings and the notebook's other imports are optional on the worker."""
     probes = [
         probe
@@ -322,7 +323,7 @@ def _used_modules(code: Code, collector: Collector, job_inputs: JobInputs) -> se
     ]
     codes = [code.compiled, *(each for probe in probes for each in probe.codes)]
     pickled = {name for probe in probes for name in probe.used if name in sys.modules}
-    held = (group.description["code"]["used"] for group in job_inputs.groups)
+    held = (group.description["code"]["used"] for group in collector.job_inputs.groups)
     pickled.update(name for used in held for name in used if name in sys.modules)
     return pickled.union(*map(imports_of, codes))
 

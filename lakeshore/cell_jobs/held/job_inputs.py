@@ -113,6 +113,10 @@ class JobInputs:
         for group in self._held_variables.with_needed(groups):
             self.groups.setdefault(group, _Use())
 
+    def may_have_graph(self) -> bool:
+        """Return whether the job may get a process with the autograd graphs of earlier cells."""
+        return self.link.mirror.last_job is not None
+
     def has_leaves(self, name: str, value: object) -> bool:
         """Return whether a variable has tensors to which an autograd graph in the process may lead."""
         shell = self._held_variables.shell

@@ -210,6 +210,6 @@ def _changed_generators(statement: _Statement, before: dict[str, Any]) -> dict[s
     changed = {}
     for name, state in generators.states().items():
         was_just_imported = name not in before and bool(statement.imports)
-        if not was_just_imported and state != before.get(name):
+        if not was_just_imported and state not in (before.get(name), generators.moved.get(name)):
             changed[name] = state
     return changed

@@ -57,7 +57,7 @@ class PrivateFiles:
         if self._store is not None or found.in_memory:  # an exit must not wait for a network
             atexit.register(self._remove_own, os.getpid())
 
-    def write(self, private: Changes, everything: Changes) -> str | None:
+    def write(self, private: Changes, everything: Changes | None) -> str | None:
         """Return the name of a file with these variables, or None if no worker needs one."""
         if not private and self._store is None:  # only a plane in a file has automatic workers
             return None

@@ -17,8 +17,7 @@ from typing import Any
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.syntax import parsed
 from lakeshore.base.integrations.imports import patched
-from lakeshore.cells import generators
-from lakeshore.cells.call_settings import twister
+from lakeshore.cells import generators, twister
 from lakeshore.functions.project.surroundings import _notebook_shell
 
 

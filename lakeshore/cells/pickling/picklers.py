@@ -395,7 +395,8 @@ class VariablePickler(Pickler):
             self.by_value.add(id(module))
             self.modules.add(module.__name__)
             self._add_pending(module.__name__)
-        reduce = functools.partial(reduce_module, is_near=self.table.shares_files)
+        is_near = self.table.shares_files and not self.table.is_for_ranks
+        reduce = functools.partial(reduce_module, is_near=is_near)
         if is_own(module) and module.__name__ in self.table.guessed_modules:
             reduce = functools.partial(reduce, is_guess=True)
         reduced = reduce(module, self.can_send)

@@ -67,6 +67,8 @@ class Table:
     is_for_call : bool
         Whether the digest identifies a call. Schedules store such digests, so the functions and instances
         of the user's modules count by their names.
+    is_for_ranks : bool
+        Whether each rank must keep what its own import of an editable package computes, such as its device.
     guessed_modules : set of str
         Those that a cell gets only on a guess, and therefore without the places that may be credentials.
     is_for_one_pass : bool
@@ -102,6 +104,7 @@ class Table:
         self.failures: list[tuple[range, str]] = []
         self.summaries: dict[int, tuple[Any, ...]] = {}
         self.is_for_call = False
+        self.is_for_ranks = False
         self.guessed_modules: set[str] = set()
         self.is_for_one_pass = False
         self.ordinary: set[type] = set()

@@ -52,7 +52,7 @@ class Site(NamedTuple):
 
 def prepare(project: Project, site: Site, ending: contextlib.ExitStack) -> JobModules:
     """Return a job's modules. Call their `needs_new_process`, `open` and `begin`, then close `ending`."""
-    bundle = record.bundle_of(project, site.open_content)
+    bundle = record.bundle_in(project.get("bundle"), site.open_content)
     try:
         kept = _idle.pop()
     except IndexError:

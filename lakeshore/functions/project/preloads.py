@@ -39,6 +39,13 @@ def of_notebook() -> tuple[str, ...]:
     return _of_notebook(len(sys.modules), len(_notebooks_names()))
 
 
+def before(bundle: Bundle) -> tuple[str, ...]:
+    """Return those that may be imported before the user's modules, which is either all of them or none."""
+    libraries = of_notebook()
+    steers = any(_source_steers(each.source, libraries) for each in bundle.modules.values() if each.mark)
+    return () if steers else libraries
+
+
 def of_call(needs: Needs | None) -> tuple[str, ...]:
     """Return those that may be imported before a call, which is either all of them or none."""
     libraries = of_notebook()

@@ -168,9 +168,8 @@ def read(stored: Stored, open_content: OpenContent) -> Any:
     return wire.unpack(bytes(open_content(stored)) if isinstance(stored, str) else stored)
 
 
-def bundle_of(project: Project, open_content: OpenContent) -> Bundle:
+def bundle_in(stored: Stored | None, open_content: OpenContent) -> Bundle:
     """Return a job's bundle. The jobs of a sweep get the same object."""
-    stored = project.get("bundle")
     if stored is None:
         return NO_BUNDLE
     known = _bundles.get(stored)

@@ -4,7 +4,7 @@ import sys
 from typing import Any
 
 from lakeshore.cells.call_settings.features import PER_THREAD
-from lakeshore.cells.generators import GLOBAL_GENERATORS, Generator
+from lakeshore.cells.generators import GLOBAL_GENERATORS, OBJECTS, Generator, derived_seed
 from lakeshore.cells.settings.base import SETTINGS, Setting
 
 
@@ -38,6 +38,28 @@ def _is_seeded(random: Any) -> bool:
     return getattr(random.mtrand._rand._bit_generator, "_seed_seq", True) is None
 
 
+def _next_bits(bits: Any, branch: object) -> Any:
+    return type(bits)(derived_seed(bits.random_raw(2).tolist(), branch))
+
+
+def _move_bits(bits: Any, branch: object) -> None:
+    bits.__setstate__(_next_bits(bits, branch).__getstate__())  # with the sequence from which `spawn` draws
+
+
+def _move_legacy(generator: Any, branch: object) -> None:
+    generator.set_state(_next_bits(generator._bit_generator, branch).state)  # it drops a cached normal too
+
+
 SETTINGS.add("numpy", Setting("NumPy settings", _get_options, _put_options))
-GLOBAL_GENERATORS.add("numpy.random", Generator(_get_state, lambda m, state: m.set_state(state), _is_seeded))
+GLOBAL_GENERATORS.add(
+    "numpy.random",
+    Generator(
+        _get_state,
+        lambda random, state: random.set_state(state),
+        _is_seeded,
+        lambda random, branch: _move_legacy(random.mtrand._rand, branch),
+    ),
+)
+OBJECTS.add("numpy.random.BitGenerator", _move_bits)  # each `Generator` has one
+OBJECTS.add("numpy.random.RandomState", _move_legacy)
 PER_THREAD.add("numpy", Setting("NumPy settings", _get_options, _put_in_thread))

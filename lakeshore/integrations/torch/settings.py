@@ -7,7 +7,7 @@ import sys
 from typing import Any, Final
 
 from lakeshore.cells.call_settings.features import PER_THREAD
-from lakeshore.cells.generators import GLOBAL_GENERATORS, Generator
+from lakeshore.cells.generators import GLOBAL_GENERATORS, OBJECTS, Generator, derived_seed
 from lakeshore.cells.settings import unread
 from lakeshore.cells.settings.base import RECORDERS, SETTINGS, Setting, used_names
 from lakeshore.integrations.torch.devices import default_device, random_states
@@ -168,6 +168,18 @@ def _put_states(torch: Any, states: list[Any]) -> None:
     random_states.write(on_gpus)
 
 
+def _next_seed(state: object, branch: object, initial: int) -> int:
+    return derived_seed(state, branch, 4) + (0 if initial < _SMALL_SEED else _SMALL_SEED)
+
+
+def _move_global(torch: Any, branch: object) -> None:
+    torch.manual_seed(_next_seed(_get_states(torch), branch, torch.initial_seed()))
+
+
+def _move_generator(generator: Any, branch: object) -> None:
+    generator.manual_seed(_next_seed(generator.get_state().tolist(), branch, generator.initial_seed()))
+
+
 def _put_threads(torch: Any, value: list[int]) -> None:
     # Sums depend on the number of threads. On a smaller machine, the former number would be very slow.
     threads, cores = value
@@ -179,7 +191,10 @@ def _get_gpu(cuda: Any) -> int:
     return int(cuda.current_device()) if cuda.is_initialized() else 0  # asking would initialize CUDA
 
 
-GLOBAL_GENERATORS.add("torch", Generator(_get_states, _put_states, lambda m: m.initial_seed() < _SMALL_SEED))
+GLOBAL_GENERATORS.add(
+    "torch", Generator(_get_states, _put_states, lambda m: m.initial_seed() < _SMALL_SEED, _move_global)
+)
+OBJECTS.add("torch.Generator", _move_generator)
 RECORDERS.add("torch", lambda _, torch: _default_threads(torch))
 SETTINGS.add("torch", Setting("PyTorch settings", _get_settings, _put_settings, affects_results=True))
 SETTINGS.add("torch", Setting("PyTorch flags", _get_flags, _put_flags, affects_results=True))

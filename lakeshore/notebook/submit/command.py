@@ -29,15 +29,12 @@ from lakeshore.analysis.scopes import as_module, awaits, loads, yields
 from lakeshore.base import hooks, posix
 from lakeshore.base.start_up import collector_paused
 from lakeshore.base.text import age, size, timestamp
-from lakeshore.cells.call_settings.rank_seeds import seeded_states
-from lakeshore.cells.call_settings.sender import variables_digest
-from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.cells.resume.calls.whole_names import STATEMENTS
 from lakeshore.errors import CaptureTooLarge
-from lakeshore.functions import transport
+from lakeshore.functions import pickler, transport
 from lakeshore.functions.arguments import read_calls
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
-from lakeshore.functions.thunk import Thunk, thunk
+from lakeshore.functions.thunk import TRIAL, Thunk, thunk
 from lakeshore.notebook import detached_workers, job_refs, whole, windows
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
@@ -58,7 +55,7 @@ from lakeshore.queues.job import submission
 from lakeshore.queues.notice import NotifyWarning, common_name, submit_with_notice
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping import standby
-from lakeshore.wire.content import Split, size_of
+from lakeshore.wire.content import Split
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.ranks import check_ranks
 
@@ -165,11 +162,11 @@ def submit(
 
             fixed_ranks.check_function(calls[0].fn, plan.local.body)
             fixed_ranks.check_names(loads(plan.calls or as_module()), shell.user_ns, plan.local.body)
-            more_hints = [seeds.hint_for_ranks(shell, seeding, body, calls[0].fn, len(calls))]
-        else:
-            more_hints = [seeds.hint(shell, seeding, states, body)]
+        more_hints: list[str | None] = []
         if plan.code is None:
             submitted = as_module(*code.tree.body[: len(plan.local.body) + 1])
+            called = as_module(*submitted.body[-1:]) if plan.calls else ast.parse(f"{plan.fn}()")
+            more_hints += shell._lakeshore_session.hashes.check_job(called, [])
             more_hints.append(hints.changed_copies(submitted, shell.user_ns))
         plan = replace(plan, hints=(*plan.hints, *filter(None, more_hints)))
         _record_origin(shell, calls, number, text)
@@ -304,11 +301,10 @@ def _submit_calls(
         if options.cron is not None:
             if options.max_size is not None:
                 job = _thunk(calls[0], plan, options)
-                envelope = job.__envelope__(id="size", plane=plane, split=batch.split)
+                envelope = job.__envelope__(id=TRIAL, plane=plane, split=batch.split)
                 batch.check_size(len(envelope.to_bytes()))
             _schedule(plan, calls, options, plane)
             return
-        _record_fingerprints(calls, options.ranks, variables_digest(shell))
         items = _submissions(plan, calls, options, batch)
         batch.compare(options.queue)
         repeats = None
@@ -514,40 +510,12 @@ def _submissions(
         for call in calls:
             call.cfg["sweep"] = sweep
     order = {name: getattr(options, name) for name in ("priority", "delay", "after", "after_any")}
+    thunks = [_thunk(call, plan, options) for call in calls]
+    batch.shared = {Thunk: thunks}
     return [
-        submission(_thunk(call, plan, options), batch=batch, id=id, key=key, **order)
-        for call, id, key in zip(calls, ids, keys, strict=True)
+        submission(job, batch=batch, id=id, key=key, **order)
+        for job, id, key in zip(thunks, ids, keys, strict=True)
     ]
-
-
-def _record_fingerprints(calls: list[Call], ranks: int | None, variables: bytes) -> None:
-    """Give each call a fingerprint for detecting duplicates. Each function and argument is hashed once."""
-    digests: dict[int, bytes | None] = {}
-    states = seeded_states() if ranks else None
-    of_ranks = [ranks, states] if states else ranks
-
-    def digest(value: Any, content: Any = None) -> bytes | None:
-        if id(value) not in digests:  # the calls keep their values alive
-            digests[id(value)] = call_digest(value if content is None else content, {})
-        return digests[id(value)]
-
-    for call in calls:
-        names = sorted(call.kwargs)
-        parts = [digest(call.fn, call.content)]
-        parts += [digest(value) for value in call.args]
-        parts += [digest(call.kwargs[name]) for name in names]
-        if variables:
-            parts.append(variables)
-        if ranks:
-            parts.append(digest(of_ranks))
-        if "files" in call.cfg:
-            shipment = call.cfg["files"]
-            parts.append(digest(shipment, shipment.identity()["files"]))
-        if not all(parts):  # a value has no digest, so the call cannot be compared
-            continue
-        mark = call_digest([b"".join(filter(None, parts)), names], {})
-        if mark:
-            call.cfg["fingerprint"] = mark.hex()
 
 
 @contextlib.contextmanager
@@ -682,7 +650,7 @@ def _content(plan: planner.Plan, envelope: wire.Envelope) -> tuple[Any, ...]:
     text = str(fn.get("source") or "")
     if plan.shape == "cell":  # skip the magic line, which contains the cell number
         text = text.partition("\n")[2]
-    return fn.get("kind"), fn.get("ranks"), fn.get("module"), text, envelope.args, envelope.kwargs
+    return fn.get("kind"), fn.get("ranks"), fn.get("module"), text, *envelope.shown
 
 
 def _show_dry_run(plan: planner.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane) -> None:
@@ -692,18 +660,16 @@ def _show_dry_run(plan: planner.Plan, calls: list[Call], options: argparse.Names
     for call in calls:
         job = _thunk(call, plan, options)
         split = Split(lambda: True)  # measures large data without copying it
-        envelope = job.__envelope__(id="dry-run", plane=plane, key=None, parent=None, split=split)
+        envelope = job.__envelope__(id=TRIAL, plane=plane, key=None, parent=None, split=split)
         fn = envelope.fn
-        captured_bytes = sum(map(size_of, set(fn.get("content", ()))))
-        if "blob" in fn:
-            function_bytes = len(fn["blob"]) + captured_bytes
+        argument_bytes = sum(map(pickler.size_of, job.arguments()))
+        if "module" in fn:
+            rows.append((call.name, plan.label, f"reference {fn['module']}:{fn['qualname']}", size(0), ""))
+        else:
+            function_bytes = max(0, len(envelope.to_bytes()) + split.size - argument_bytes)
             rows.append((call.name, plan.label, "by value", size(function_bytes), fn["runtime"]["python"]))
             captures = transport.capture_report(call.fn)
             rows += [(name, "captured", kind, size(n_bytes), "") for name, kind, n_bytes in captures]
-        else:
-            rows.append((call.name, plan.label, f"reference {fn['module']}:{fn['qualname']}", size(0), ""))
-        n_arguments = len(call.args) + len(call.kwargs)
-        argument_bytes = len(envelope.args) + len(envelope.kwargs) + split.size - captured_bytes
-        rows.append(("arguments", str(n_arguments), "packed", size(argument_bytes), ""))
+        rows.append(("arguments", str(len(job.arguments())), "packed", size(argument_bytes), ""))
     columns = ("name", "what", "type", "size", "python")
     display(Table((dict(zip(columns, row, strict=True)) for row in rows), columns))

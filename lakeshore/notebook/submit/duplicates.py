@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
-from typing import NamedTuple
 
 from lakeshore.base.text import age
 from lakeshore.errors import DispatchError
@@ -22,8 +21,7 @@ _REQUESTS = 4
 
 def duplicate_note(plane: Plane, queue: str, envelopes: Iterable[bytes]) -> str | None:
     """Return a note if a job that is identical to one of these is queued or running in the queue."""
-    identities = set(filter(None, map(_identity_in, envelopes)))
-    identities |= {_Identity(each.fingerprint) for each in identities}
+    identities = set(filter(None, map(_fingerprint_in, envelopes)))
     if not identities:
         return None
     same: list[JobRow] = []
@@ -36,7 +34,7 @@ def duplicate_note(plane: Plane, queue: str, envelopes: Iterable[bytes]) -> str 
                 break
             for id, (_, row) in capabilities(plane).newest(unread, {}, most=2).rows.items():
                 del unread[id]
-                if row is not None and _identity_in(row.get("envelope")) in identities:
+                if row is not None and _fingerprint_in(row.get("envelope")) in identities:
                     same.append(row)
     if not same:
         return None
@@ -50,19 +48,7 @@ def duplicate_note(plane: Plane, queue: str, envelopes: Iterable[bytes]) -> str 
     )
 
 
-class _Identity(NamedTuple):
-    """A call's fingerprint, and the version of the modules that it imports, which earlier releases lack."""
-
-    fingerprint: str
-    modules: object = None
-
-
-def _identity_in(data: bytes | None) -> _Identity | None:
+def _fingerprint_in(data: bytes | None) -> str | None:
     envelope = stored_envelope(data)
     fingerprint = None if envelope is None else envelope.cfg.get("fingerprint")
-    if envelope is None or not isinstance(fingerprint, str):
-        return None
-    project = envelope.fn.get("project")
-    if not isinstance(project, dict):
-        return _Identity(fingerprint)
-    return _Identity(fingerprint, repr([project.get("bundle"), project.get("states")]))
+    return fingerprint if isinstance(fingerprint, str) else None

@@ -286,7 +286,7 @@ class ChildRunner:
         run = partial(self._run_as_script, job, envelope, code)
         kept = self._with_values
         if kept is not None:
-            may_use = envelope.name in kept.functions or stored_project(envelope).get("may_keep")
+            may_use = envelope.name in kept.functions or envelope.fn.get("parcel", {}).get("may_keep")
             if may_use and kept.code == code:
                 kept.child.discard_output()
                 if not asks_for_process(outcome := run(kept.child)):

@@ -7,7 +7,9 @@ from collections.abc import Callable
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from lakeshore.base import hooks
 from lakeshore.base.patching import Patches
+from lakeshore.functions import submitter
 from lakeshore.functions.project import running
 
 CLOUDPICKLES: Final = tuple(
@@ -45,6 +47,8 @@ def _patch_pickler(patches: Patches, pickler: type) -> None:
             return NotImplemented
         if not _is_importable(obj):
             return loads, (dumps(obj),)
+        if obj.__module__ == "__main__" and submitter.of_job.main is not None:
+            return hooks.reduce_for_process(obj)
         job = running.current()
         if job is None or obj.__module__ not in job.copies:
             return NotImplemented

@@ -16,20 +16,16 @@ from lakeshore.base.file_version import FileVersion
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.errors import LakeshoreError
 from lakeshore.wire import Envelope
+from lakeshore.wire.parcel_calls import kernel_of, parcel_of
 from lakeshore.worker import job_folder
 from lakeshore.worker.children.child_process import ChildProcess
-from lakeshore.worker.job_project import stored_project
 from lakeshore.worker.options import Rules
 from lakeshore.worker.spares import plan as plans
 from lakeshore.worker.spares.plan import OURS, Conditions, Plan, library_of
 
 KEPT_SECONDS: Final = 3600.0
 """How long a plan holds. After that, the worker gives the memory of the libraries back."""
-_OF_EVERY_CALL: Final = (
-    "cells.call_settings.job",
-    "functions.project.loader",
-    "worker.reporting.stack_samples",
-)
+_OF_EVERY_CALL: Final = ("calls.job", "worker.reporting.stack_samples")
 _NOTHING: Final = Plan(Conditions("", None, ""), [], [f"{OURS}.{name}" for name in _OF_EVERY_CALL])
 
 
@@ -181,14 +177,15 @@ class Supply:
 
     def _plan_for(self, envelope: Envelope, owner: str | None) -> None:
         """Expect a job's libraries and, as far as its envelope shows them, its conditions."""
-        project = stored_project(envelope)
-        libraries = [] if "code" in envelope.cfg else project.get("preloads", [])
+        parcel = parcel_of(envelope.fn)
+        libraries = [] if parcel is None or "code" in envelope.cfg else parcel["preloads"]
         conditions = self._plan.conditions
-        if libraries and owner is None and "directory" not in envelope.cfg.get("origin", ()):
-            stored, folder = project["surroundings"], job_folder.folder_of(envelope.cfg)
-            if folder and self._rules.job_folders and not isinstance(stored["variables"], str):
-                variables = bytes(stored["variables"]).decode()
-                conditions = Conditions(variables, stored["file"], folder, stored["kernel"])
+        if parcel and libraries and owner is None and "directory" not in envelope.cfg.get("origin", ()):
+            sent, folder = parcel.get("environment"), job_folder.folder_of(envelope.cfg)
+            if sent and folder and self._rules.job_folders:
+                conditions = Conditions(
+                    sent["variables"].decode(), sent["file"], folder, kernel_of(envelope.fn)
+                )
         self._adopt(Plan(conditions, libraries if conditions.folder else [], []))
 
     def _suitable_spare(self) -> _Spare:

@@ -30,6 +30,7 @@ from lakeshore.cells.resume.files import backups
 from lakeshore.cells.resume.job_session import latest_snapshot
 from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_of
 from lakeshore.cells.settings import environment
+from lakeshore.functions import submitter
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.project import module_origins, running
 from lakeshore.functions.project.mentions import parts_of, strings_among
@@ -190,6 +191,8 @@ def _python_function(fn: Any) -> FunctionType | None:
 
 def _namespace_for(function: FunctionType | None) -> dict[str, Any]:
     """Return the globals of the functions that the submitter's notebook or script defines."""
+    if submitter.of_job.main is not None:
+        return vars(submitter.of_job.main)
     job = running.current()
     if job is not None and "__main__" in job.copies:
         return vars(job.modules["__main__"])

@@ -1,0 +1,97 @@
+"""Finds what the functions and the arguments of some calls need, as `Collector` does for a cell."""
+
+from __future__ import annotations
+
+import ast
+import math
+import sys
+from collections.abc import Collection, Iterable, Mapping
+from pathlib import PurePath
+from types import FunctionType, SimpleNamespace
+from typing import Any, Final
+
+from lakeshore.analysis.bytecode import identifiers
+from lakeshore.analysis.module_source import modules_imported
+from lakeshore.analysis.modules import loaded_own_modules
+from lakeshore.cell_jobs.client.code import Code
+from lakeshore.cell_jobs.client.collector import Collector
+from lakeshore.cell_jobs.client.modules import Modules
+from lakeshore.cell_jobs.held.job_inputs import JobInputs
+from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
+from lakeshore.cells.pickling.table import Table
+from lakeshore.functions.project import sources
+from lakeshore.functions.project.mentions import IMPORTS_BY_NAME, READS_PACKAGE_DATA, parts_of, strings_among
+from lakeshore.functions.project.record import Bundle
+
+_LONGEST_TEXT: Final = 4096
+
+
+class _NothingHeld(JobInputs):
+    """Stands in for the held groups of a cell. A call fetches the variables that it needs instead."""
+
+    def __init__(self) -> None:
+        self.groups = {}
+        self.claims = {}
+
+    def may_have_graph(self) -> bool:
+        return False
+
+    def has_lost_changes(self, value: object) -> bool:
+        return False
+
+    def want_owners(self, name: str, value: object, ids: Iterable[int]) -> None:
+        pass
+
+
+class CallCollector(Collector):
+    """Treats the `roots`, which are the functions and the arguments, as variables that a cell reads.
+
+    `texts` are the strings among the arguments that stay in the envelope. They may name variables or modules.
+    """
+
+    def __init__(
+        self, table: Table, hidden: Mapping[str, Any], roots: Mapping[str, Any], texts: Collection[str]
+    ) -> None:
+        literals = [ast.Constant(text) for text in sorted(texts) if len(text) < _LONGEST_TEXT]
+        tree = ast.Module([ast.Expr(ast.List(list(literals), ast.Load()))], [])
+        reads = dict.fromkeys(roots, 1)
+        compiled = compile("", "<call>", "exec")
+        self.code = Code("", tree, compiled, reads, set(), set(), False, set(), [], has_magics=False)
+        self.own = Modules.of(SimpleNamespace(user_ns=table.namespace), self.code)
+        super().__init__(hidden, table, _NothingHeld(), self.own.origins)
+        self._roots = roots
+        self._variables |= roots
+
+    def _want_held(self, name: str, placeholder: Placeholder, limit: float) -> None:
+        if limit == math.inf:
+            self._variables[name] = claim_of(placeholder).resolve()
+            self._add(name, self._variables[name])
+
+    def functions(self) -> list[FunctionType]:
+        """Return the notebook's functions that the calls need."""
+        probes = (probe for name, probe in self.packer.probes.items() if name in self.firm)
+        found = {
+            key: obj for probe in probes for key, (_, obj) in probe.seen.items() if key in probe.by_value
+        }
+        namespace = self._table.namespace
+        return [obj for obj in found.values() if type(obj) is FunctionType and obj.__globals__ is namespace]
+
+    def all_texts(self) -> set[str]:
+        """Return the strings in the calls and in their code, which may name files or variables."""
+        values = [self._variables[name] for name in self.packer.probes.keys() & self._variables.keys()]
+        paths = (str(value) for value in values if issubclass(type(value), (str, PurePath)))
+        return {*self.code.texts, *self.texts, *paths, *strings_among(parts_of(values))}
+
+    def bundle(self, texts: Iterable[str]) -> Bundle:
+        """Return the sources of all loaded modules, and of the others that the calls may import."""
+        probes = self.packer.probes.values()
+        codes = [*self.codes, *(each.__code__ for probe in probes for each in probe.functions)]
+        package = getattr(sys.modules["__main__"], "__package__", None) or ""
+        words = set[str]().union(*map(identifiers, codes))
+        wanted = sources.Wanted(
+            needed=frozenset(self.modules.union(*(modules_imported(code, package) for code in codes))),
+            possible=frozenset([*loaded_own_modules(), *sources.named_by(strings_among(texts))]),
+            imports_by_name=not words.isdisjoint(IMPORTS_BY_NAME),
+            reads_data=not words.isdisjoint(READS_PACKAGE_DATA),
+        )
+        return sources.bundle_for(wanted)

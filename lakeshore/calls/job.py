@@ -1,0 +1,268 @@
+"""The job's side: give the process what the submitter's had, and load the call."""
+
+from __future__ import annotations
+
+import contextlib
+import linecache
+import os
+import sqlite3
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from importlib.machinery import BuiltinImporter, ModuleSpec
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
+from lakeshore import wire
+from lakeshore.analysis import lazy_imports
+from lakeshore.analysis.modules import loaded_own_modules
+from lakeshore.base.integrations.imports import patched
+from lakeshore.base.patching import Assigned, tolerating
+from lakeshore.calls import randomness
+from lakeshore.calls.changed import Changed
+from lakeshore.calls.head import Head, StoredRecord
+from lakeshore.calls.modules import SubmittedModules
+from lakeshore.cells import rebuild
+from lakeshore.cells.call_settings import private_file, variables
+from lakeshore.cells.clients import kinds, lending, received, standard
+from lakeshore.cells.parcel import Parcel, unpack
+from lakeshore.cells.pickling.table import MISSING, Table, without_collections
+from lakeshore.cells.settings import early_settings, environment, process_settings
+from lakeshore.cells.settings.base import RECORDERS
+from lakeshore.errors import DispatchError, PickleRefused
+from lakeshore.functions import submitter, transport
+from lakeshore.functions.project import module_origins, record
+from lakeshore.planes.paths import has_files_of
+from lakeshore.planes.place import working_folder
+from lakeshore.shipping.moved_paths import moved
+from lakeshore.wire.origin import is_submitted_call
+from lakeshore.wire.parcel_calls import FUNCTION, CallParcel, Packed, kernel_of
+from lakeshore.wire.parcel_records import Kind, Record, label_of
+from lakeshore.worker.children.outdated import OutdatedProcess
+from lakeshore.worker.running.state import RunState
+from lakeshore.worker.spares import imports
+from lakeshore.worker.spares.plan import Conditions
+
+if TYPE_CHECKING:
+    from lakeshore.shipping.git_trees.mount import Mount
+    from lakeshore.shipping.moved_values import MoveBack, MoveCall
+
+_last_state = b""
+"""The `Head.state` of the previous job of this process."""
+_last_path: list[str] | None = None
+
+
+class ParcelCall:
+    """One attempt at a call. Call `open` and `load`, run the function within `running`, and `close`.
+
+    The job has its process to itself. Only the calls of one submitter follow each other in a process.
+    """
+
+    def __init__(self, state: RunState) -> None:
+        self._state = state
+        self._option: CallParcel = state.envelope.fn["parcel"]
+        self._ending = contextlib.ExitStack()
+        self._main = ModuleType("__main__")
+        self._clients: list[Any] = []
+        self._records: list[StoredRecord] = []
+
+    def _read(self, packed: Packed) -> Any:
+        data = bytes(self._state.open(packed)) if isinstance(packed, str) else packed
+        return wire.unpack(data, self._state.open)
+
+    def open(self, mount: Mount | None, *, may_move: bool) -> None:
+        """Prepare the process. This runs none of the job's code.
+
+        Raises
+        ------
+        OutdatedProcess
+            If the job `may_move` to a new process, and needs one.
+        """
+        global _last_path
+        state, option = self._state, self._option
+        fn = state.envelope.fn
+        if "runtime" in fn and state.rules.runtime_policy != "off":
+            transport.check_runtime(
+                fn["qualname"], fn["runtime"], exact=state.rules.runtime_policy == "strict"
+            )
+        head = self._head = Head(**self._read(option["head"]))
+        is_near = moved.get() is None and mount is None and has_files_of(head["machine"])
+        path = list(map(os.fsdecode, head["path"])) if is_near else []
+        self._modules = SubmittedModules(record.bundle_in(option.get("modules"), state.open), mount)
+        is_elsewhere = _last_path not in (None, path) and bool(loaded_own_modules())
+        if may_move and (is_elsewhere or self._modules.is_outdated()):
+            raise OutdatedProcess("the process has another version of the job's modules")
+        _last_path = path
+        last = path[head["n_first"] :] + ([] if state.rules.rank is None else [os.getcwd()])  # noqa: PTH109
+        self._ending.enter_context(self._modules.importing(path[: head["n_first"]], last))
+        self._take_environment()
+        self._become_submitter(head)
+        self._table = Table(vars(self._main), shares_files=is_near)
+
+    def _take_environment(self) -> None:
+        state, option = self._state, self._option
+        if (sent := option.get("environment")) is not None:
+            kernel = kernel_of(state.envelope.fn)
+            conditions = Conditions(sent["variables"].decode(), sent["file"], working_folder() or "", kernel)
+            libraries = [] if "code" in state.envelope.cfg else option["preloads"]
+            set_by_imports = imports.begin_job(
+                libraries, conditions, self._modules.bundle.modules, state.rules
+            )
+            is_automatic = state.rules.is_own_worker_of(kernel)
+            changes, notes = variables.for_child(sent["variables"], sent["file"], is_automatic=is_automatic)
+            environment.apply(changes | set_by_imports)
+            for note in notes:
+                state.note(note)
+        environment.apply(private_file.read(option.get("keys"))["private"])
+
+    def _become_submitter(self, head: Head) -> None:
+        ending = self._ending
+        # With this spec, a spawned process does not run the submitter's script.
+        self._main.__spec__ = ModuleSpec("__main__", BuiltinImporter())
+        vars(self._main).update(head["main"], __builtins__=sys.modules["builtins"])
+        ending.callback(sys.modules.__setitem__, "__main__", sys.modules["__main__"])
+        sys.modules["__main__"] = self._main
+        ending.callback(setattr, sys, "argv", sys.argv)
+        sys.argv = list(map(os.fsdecode, head["argv"]))
+        for file, text in head["sources"].items():
+            linecache.cache[file] = (len(text), None, [f"{line}\n" for line in text.split("\n")], file)
+        job = submitter.of_job
+        ending.callback(vars(job).update, dict(vars(job)))
+        job.kernel, job.main = kernel_of(self._state.envelope.fn), self._main
+        job.environment, job.imports = self._option.get("environment"), head["imports"]
+        # ``from sqlalchemy import create_engine`` must find the recorder, so that a snapshot has the client.
+        ending.enter_context(patched(RECORDERS, standard.PATCHES))
+        ending.enter_context(lending.in_job(list(head["sources"].values())))
+        ending.enter_context(Assigned(received.collected, self._clients))
+        ending.callback(self._release_clients)
+
+    def has_source_of(self, module: object) -> bool:
+        """Return whether the job imports a module from the submitted source."""
+        return module in self._modules.bundle.modules
+
+    def load(self, args: list[Any], kwargs: dict[str, Any]) -> Callable[..., Any]:
+        """Return the function, and put the arguments of the parcel among those of the envelope."""
+        head, option = self._head, self._option
+        process_settings.import_all(head["imports"])
+        lazy_imports.declare(head["pending_imports"])
+        with tolerating("record the job's modules"):
+            module_origins.record_new()
+        stored = [*head["records"], *map(self._read, option["records"])]
+        self._records = sorted((StoredRecord(*each) for each in stored), key=lambda each: each.index)
+        values = self._values()
+        for place, name in option["places"].items():
+            if place.startswith("="):
+                kwargs[place[1:]] = values[name]
+            elif place != FUNCTION:
+                args[int(place)] = values[name]
+        settings = {label_of(name): value for name, value in values.items() if Kind.SETTING.includes(name)}
+        for note in process_settings.write(settings):
+            self._state.note(note)
+        is_scheduled = option["id"] != self._state.envelope.id
+        if is_scheduled or option["number"]:
+            numbers = (n for each in self._records if each.is_shared or is_scheduled for n in each.generators)
+            branch = self._state.envelope.id if is_scheduled else option["number"]
+            randomness.move_on(map(self._table.objects.__getitem__, numbers), branch)
+        function: Callable[..., Any] = values[option["places"][FUNCTION]]
+        return function
+
+    @without_collections()
+    def _values(self) -> dict[str, Any]:
+        """Load the records. Define each variable at once, since loading the next value may read it."""
+        global _last_state
+        head, table = self._head, self._table
+        parcels = [Parcel([Record(*each.fields)], each.parts) for each in self._records]
+        early_settings.apply(
+            Parcel([each.records[0] for each in parcels], [p for each in parcels for p in each.parts])
+        )
+        roots = set(self._option["places"].values())
+        keeps_state, _last_state = _last_state == head["state"], head["state"]
+        values = {}
+        for stored, parcel in zip(self._records, parcels, strict=True):
+            table.objects += [MISSING] * (stored.first - len(table.objects))  # those of the other calls
+            name = parcel.records[0].name
+            is_lasting = keeps_state and Kind.MODULE.includes(name) and label_of(name) in head["lasting"]
+            with rebuild.keeping_modules() if is_lasting else contextlib.nullcontext():
+                ((_, value, error),) = unpack(parcel, table)
+            if error is None and name.isidentifier():
+                table.namespace[name] = value
+            elif error is None:
+                values[name] = value
+            elif name in roots or (name in head["firm"] and not Kind.SETTING.includes(name)):
+                if isinstance(error, (DispatchError, PickleRefused)):  # from fetching another job's result
+                    raise error
+                raise transport.load_error(self._state.envelope.fn, error) from error
+            elif name in head["firm"] and not isinstance(error, ImportError):
+                self._state.note(process_settings.not_applied(label_of(name), error))
+            stored.parts.clear()
+        return values
+
+    def moved(self, relocate: MoveCall, call: list[Any]) -> MoveBack:
+        """Give the call, its globals and the user's modules the paths of the host."""
+        modules = [vars(sys.modules[name]) for name in loaded_own_modules()]
+        return relocate([*call, self._table.namespace, *modules])
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Run the function in the block. For the magic, store the notebook's variables that it changes."""
+        state = self._state
+        changed = None
+        if is_submitted_call(state.envelope.cfg) and not state.rules.rank:
+            names = {name: n for each in self._records for name, n in each.variables.items()}
+            changed = Changed(self._table, names)
+        else:
+            self._table.truncate(1)  # the function may free its arguments
+        try:
+            yield
+        except Exception as error:
+            self._explain(error)
+            raise
+        finally:
+            if changed is not None and not state.is_forked() and state.cancel.reason is None:
+                with tolerating("store the variables that the job has changed"):
+                    changed.store(state.sink)
+
+    def _explain(self, error: Exception) -> None:
+        """Explain an error that a missing variable has caused."""
+        *_, (frame, _) = traceback.walk_tb(error.__traceback__)
+        name = str(error.name if isinstance(error, NameError | AttributeError) else (*error.args, "")[0])
+        sent = self._option.get("environment")
+        if type(error) is KeyError and frame.f_globals is vars(os):
+            if sent is not None and name not in variables.unpacked(sent["variables"]).withheld:
+                self._state.note(
+                    f"the job has no environment variable {name}. If the notebook has it, store it with the "
+                    f"job by using `%%lakeshore submit --env {name}`"
+                )
+        elif name in self._head["unsent"]:
+            self._state.note(f"`{name}` was not sent to the worker: {self._head['unsent'][name]}")
+
+    @property
+    def modules(self) -> list[ModuleType]:
+        """The modules whose objects end with the job."""
+        return [self._main]
+
+    def _release_clients(self) -> None:
+        """Complete the files of clients. Until a collection closed one, it could keep a database locked."""
+        for client, kind in reversed(kinds.with_kinds(self._clients)):
+            with tolerating("release a client"):
+                kind.settle(client)
+                driver_of = received.DRIVERS.for_class(type(client))
+                if driver_of is None and kind.database(client) is None:
+                    continue
+                db = client if driver_of is None else driver_of(client)
+                if isinstance(db, sqlite3.Connection) and db.in_transaction:
+                    self._state.note(
+                        "the job's uncommitted changes to a database were rolled back, because the job had "
+                        "its own copy of the notebook's connection. Call `commit()` in the job"
+                    )
+                # A pool has no `close`, and connects again only when it is used.
+                client.close() if hasattr(client, "close") else kind.reopen(client)
+
+    def close(self) -> None:
+        """Undo `open`, and let go of the call's objects."""
+        self._ending.close()
+        if hasattr(self, "_table"):
+            self._table.truncate(1)
+            if not is_submitted_call(self._state.envelope.cfg):  # the next job compares its sources
+                with tolerating("record the job's modules"):
+                    module_origins.record_new()

@@ -1,0 +1,73 @@
+"""Lets a job import the user's modules from the sources that were submitted."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Iterator, Sequence
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import TYPE_CHECKING
+
+from lakeshore.analysis.modules import is_standard_or_ours, loaded_own_modules
+from lakeshore.base.integrations.imports import ImportHook
+from lakeshore.base.posix import read_file
+from lakeshore.functions.project import module_origins
+from lakeshore.functions.project.locations import Locations
+from lakeshore.functions.project.module_versions import edited_versions
+from lakeshore.functions.project.record import Bundle
+from lakeshore.functions.project.source_loader import PinnedLoader, spec_for
+from lakeshore.shipping.job_imports import show_source
+
+if TYPE_CHECKING:
+    from lakeshore.shipping.git_trees.mount import Mount
+
+
+class SubmittedModules:
+    """A finder for the modules of a bundle."""
+
+    def __init__(self, bundle: Bundle, mount: Mount | None) -> None:
+        self.bundle = bundle
+        self._locations = Locations(bundle, mount)
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Return how to import a module. A `target` is being reloaded, and so gets the present file."""
+        version = self.bundle.modules.get(name)
+        if version is None or is_standard_or_ours(name):
+            return None
+        file = self._locations.file_of(name, version.file)
+        source = (None if target is None else read_file(file)) or version.source
+        show_source(file, source, is_final=True)
+        return spec_for(PinnedLoader(name, file, source))
+
+    def is_outdated(self) -> bool:
+        """Return whether this process has imported another version of a module than the job would."""
+        for name in loaded_own_modules():
+            origin = module_origins.origin_of(name)
+            version = self.bundle.modules.get(name)
+            wanted = origin.file, read_file(origin.file or "")
+            if version is not None:
+                wanted = self._locations.file_of(name, version.file), version.source
+            if origin.file is not None and wanted != (origin.file, origin.source):
+                return True
+        return not edited_versions().keys() <= self.bundle.modules.keys()
+
+    @contextlib.contextmanager
+    def importing(self, first: Sequence[str], last: Sequence[str]) -> Iterator[None]:
+        """Import from the bundle in the block, with these entries around the worker's import path."""
+        before = list(sys.path)
+        # New processes need the directories of the modules that are not where the submitter has them.
+        tops = [] if first or last else [name for name in self.bundle.modules if "." not in name]
+        sys.path[:] = dict.fromkeys(
+            [*first, *filter(None, map(self._locations.root_of, tops)), *before, *last]
+        )
+        hooks = [each for each in sys.meta_path if type(each) is ImportHook]  # it asks the others
+        sys.meta_path = [*hooks, self, *(each for each in sys.meta_path if each not in hooks)]
+        try:
+            yield
+        finally:
+            sys.meta_path = [each for each in sys.meta_path if each is not self]
+            sys.path[:] = before
+            sys.path_importer_cache.pop("", None)  # it stands for this job's directory

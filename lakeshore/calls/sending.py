@@ -1,0 +1,439 @@
+"""The submitter's side: pack the calls of a batch once, and give each job the records that it needs."""
+
+from __future__ import annotations
+
+import bisect
+import functools
+import linecache
+import os
+import re
+import sys
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import CodeType
+from typing import Any, Final, NamedTuple
+
+from blake3 import blake3
+
+from lakeshore import settings, wire
+from lakeshore.analysis import lazy_imports
+from lakeshore.analysis.bytecode import identifiers
+from lakeshore.analysis.editable import is_editable
+from lakeshore.analysis.excerpts import excerpt
+from lakeshore.analysis.parsing import imported_names
+from lakeshore.analysis.source_scan import strings_in
+from lakeshore.analysis.syntax import parsed
+from lakeshore.base.processes.identity import this_process
+from lakeshore.base.warning import warn_user
+from lakeshore.calls import environment, randomness
+from lakeshore.calls.collecting import CallCollector
+from lakeshore.calls.head import Head, StoredRecord
+from lakeshore.cell_jobs.client.inputs import check_far_clients, used_modules
+from lakeshore.cells import generators
+from lakeshore.cells.clients import credentials, lending
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.parcel import Parcel
+from lakeshore.cells.pickling.picklers import Probe, can_pickle
+from lakeshore.cells.pickling.table import Table, without_collections
+from lakeshore.cells.settings import process_settings, unread
+from lakeshore.errors import CaptureError
+from lakeshore.functions import fixed_ranks, transport, uses
+from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.project import preloads
+from lakeshore.functions.project.import_path import own_path
+from lakeshore.functions.results import shown
+from lakeshore.functions.source import qualname_of, source_text, where
+from lakeshore.functions.submitter import is_in_notebook, notebook_shell
+from lakeshore.functions.thunk import TRIAL, Described, Thunk
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
+from lakeshore.planes.hosted import host_of
+from lakeshore.planes.place import machine_id
+from lakeshore.queues.differences import EnvironmentWarning
+from lakeshore.wire.codecs import Buffer, Pickled, marks_in
+from lakeshore.wire.content import Label, Part, Split
+from lakeshore.wire.large import Source
+from lakeshore.wire.origin import is_submitted_call
+from lakeshore.wire.parcel_calls import FUNCTION, CallParcel, Packed
+from lakeshore.wire.parcel_records import Kind, label_of, numbers_of
+from lakeshore.wire.resumable import Resume
+
+ROOT: Final = "<call> "
+"""Starts the names of the functions and the arguments in the parcel."""
+_SHARED_BYTES: Final = 2048
+"""A larger part that several jobs have is stored once, as content."""
+_SINGLE_BYTES: Final = 32 * 1024
+"""The same for a part of one job, for which content costs another transaction."""
+_IPYTHON_LINE: Final = re.compile(r"^([ \t]*)([\w, ]+=[ \t]*)?(%+[a-z]|!(?!=)).*", re.MULTILINE)
+_MODULES: Final = Label("your modules")
+
+
+class _Stored(NamedTuple):
+    """A packed value, the content that it needs, and the `result_of` marks in it."""
+
+    packed: Packed
+    parts: dict[str, Part]
+    marks: bytes = b""
+
+
+def describe(
+    call: Thunk,
+    reference: Mapping[str, Any] | None,
+    id: str,
+    plane: Plane | None,
+    split: Split | None,
+    batch: dict[Any, Any],
+) -> Described:
+    """Return a call as a parcel. The first call of a batch packs the others too.
+
+    With a `reference` to the function, a worker that refuses pickles may still be able to run it.
+    """
+    packed: _Calls | None = batch.get(_Calls)
+    if packed is None or call not in packed.numbers:
+        split = split or Split(bool)
+        packed = batch[_Calls] = _Calls(call.with_later(batch), plane, split)
+        if id != TRIAL:
+            randomness.move_on(packed.generators, "submitter")
+    return packed.describe(call, reference, id)
+
+
+def _body(call: Thunk) -> Callable[..., Any]:
+    return call.fn.fn if isinstance(call.fn, BodyWrapper) else call.fn
+
+
+class _Calls:
+    """The parcel of some calls, which have the same options."""
+
+    @without_collections()
+    def __init__(self, calls: Sequence[Thunk], plane: Plane | None, split: Split) -> None:
+        self.numbers = {call: n for n, call in enumerate(calls)}
+        self._split, self._plane, self._first = split, plane, calls[0]
+        shell = notebook_shell()
+        self._light = getattr(getattr(shell, "_lakeshore_session", None), "light", None)
+        self._roots: dict[int, tuple[str, Any]] = {}
+        self._places = [self._places_of(call) for call in calls]
+        found = None if plane is None else capabilities(plane)
+        is_local = found is None or found.path is not None or found.in_memory
+        namespace = vars(sys.modules["__main__"]) if shell is None else shell.user_ns
+        self._table = table = Table(namespace, shares_files=is_local)
+        table.is_for_ranks = bool(calls[0].options.ranks)
+        strings = {each for call in calls for each in call.arguments() if type(each) is str}
+        hidden = getattr(shell, "user_ns_hidden", {})
+        self._collector = collector = CallCollector(table, hidden, dict(self._roots.values()), strings)
+        collector.collect(collector.code, (), self._settings())
+        parcel = collector.packer.pack(last={name for name, _ in self._roots.values()})
+        self._check(calls, is_far=not is_local and host_of(plane).placement() is not None)
+        lending.lend(table.numbers)
+        self._generator_numbers = randomness.numbers_among(table.objects)
+        self.generators = [table.objects[n] for n in self._generator_numbers]
+        self._texts = collector.all_texts()
+        self._bundle = collector.bundle(self._texts)
+        self._sources = self._definitions()
+        self._share(parcel)
+        self._common = self._common_fields()
+        self._of_functions: dict[str, dict[str, Any]] = {}
+
+    def _places_of(self, call: Thunk) -> dict[str, str]:
+        """Give a name to the function, and to each argument that does not stay in the envelope."""
+        values: dict[str, Any] = {FUNCTION: _body(call)}
+        if not call.has_wire_arguments(self._plane):
+            named = [*enumerate(call.args), *((f"={key}", each) for key, each in call.kwargs.items())]
+            values |= {str(place): each for place, each in named if not _has_no_identity(each)}
+        roots = self._roots
+        return {
+            place: roots.setdefault(id(value), (f"{ROOT}{len(roots):07}", value))[0]
+            for place, value in values.items()
+        }
+
+    def _settings(self) -> dict[str, Any]:
+        """Return the generators and, in a notebook, the settings of libraries."""
+        states = {process_settings.generator_label(name): each for name, each in generators.states().items()}
+        values = process_settings.read() if is_in_notebook() else states
+        if self._first.options.ranks:  # as under torchrun, ranks without a seed draw their own numbers
+            seeded = randomness.seeded()
+            if seeded and fixed_ranks.is_seeded_by_rank(self._first.fn):
+                seeded = set()
+                if getattr(self._first.fn, "__module__", None) == "__main__":
+                    warn_user(
+                        "the seed depends on RANK, but it was set before the ranks exist, so they start "
+                        "without a seed. Set it inside the function"
+                    )
+            left = states.keys() - set(map(process_settings.generator_label, seeded))
+            values = {label: value for label, value in values.items() if label not in left}
+        return {Kind.SETTING.name_for(label): value for label, value in values.items()}
+
+    def _check(self, calls: Sequence[Thunk], *, is_far: bool) -> None:
+        """Refuse the calls if a job would lack something, and warn of what may go wrong."""
+        collector, table = self._collector, self._table
+        packer = collector.packer
+        for name in sorted(packer.refused.keys() & collector.firm):
+            if Kind.VARIABLE.includes(name):
+                has_it = (call for call, own in zip(calls, self._places, strict=True) if name in own.values())
+                raise self._refusal(next(has_it, calls[0]), name)
+        if is_far:
+            check_far_clients(packer, set(filter(Kind.VARIABLE.includes, collector.firm)))
+        transport.warn_of_undefined(collector.functions())
+        notes = [*collector.notes, *unread.take_notes("notebook", "job")]
+        notes += collector.own.notes(collector.modules, table, packer)
+        for note in notes:
+            warn_user(note, EnvironmentWarning)
+
+    def _refusal(self, call: Thunk, name: str) -> CaptureError:
+        """Return the error for a value that cannot be pickled, with the path that leads to it."""
+        table = Table(self._table.namespace, shares_files=self._table.shares_files)
+        probe = Probe(table, table.anchors())
+        try:
+            probe.dump(dict(self._roots.values()).get(name, table.namespace.get(name)))
+            error: Exception = CaptureError(self._collector.packer.refused[name])
+        except Exception as raised:  # noqa: BLE001 - a user's object may raise anything
+            error = raised
+        fails = functools.partial(_cannot_pickle, table)
+        refusal = transport.refusal(_body(call), call.args, call.kwargs, probe.last, error, fails)
+        refusal.__cause__ = error
+        return refusal
+
+    def _definitions(self) -> dict[str, str]:
+        """Return the text of the pickled functions, for tracebacks and for the save points of ``resume``."""
+        by_file = defaultdict[str, set[CodeType]](set)
+        for code in self._collector.codes:
+            by_file[code.co_filename].add(code)
+        hidden = self._collector.packer.hidden
+        found = {}
+        for file, codes in by_file.items():
+            if text := "".join(linecache.getlines(file)):
+                text = _excerpt(text, frozenset(codes))
+                found[file] = hidden.redacted(text, list(self._collector.texts)) if hidden else text
+        return found
+
+    def _share(self, parcel: Parcel) -> None:
+        """Find the records of each job: those of no call, its own, and whatever these refer to."""
+        ranges = numbers_of(parcel.records)
+        starts = [each.start for each in ranges]
+        index = {record.name: n for n, record in enumerate(parcel.records)}
+        references = self._collector.packer.references
+
+        def record_with(number: int) -> int:
+            return bisect.bisect_right(starts, number) - 1
+
+        refers = [set(map(record_with, set(references[name]) - {0})) for name in index]
+        common = _reached((n for name, n in index.items() if not name.startswith(ROOT)), refers, set())
+        needs = [_reached(map(index.__getitem__, own.values()), refers, common) for own in self._places]
+        users = Counter(n for own in needs for n in own)
+        common |= {n for n, count in users.items() if count == len(needs)}
+        self._needs = [sorted(own - common) for own in needs]
+        self._sizes = [record.size_bytes for record in parcel.records]
+        self._common_bytes = sum(self._sizes[n] for n in common if ":" not in parcel.records[n].name)
+        self._records = [
+            StoredRecord(n, starts[n], list(record), parts, [], n in common or users[n] > 1, {})
+            for n, (record, parts) in enumerate(parcel.by_record())
+        ]
+        for number in self._generator_numbers:
+            self._records[record_with(number)].generators.append(number)
+        for name, value in variables_in(self._table.namespace).items():
+            if (number := self._table.numbers.get(id(value), 0)) and not name.startswith("_"):
+                self._records[record_with(number)].variables[name] = number
+        modules = {n for name, n in index.items() if Kind.MODULE.includes(name)}
+        is_apart = all(refers[n].isdisjoint(modules) for n in index.values() if n not in modules)
+        head = self._head([self._records[n] for n in sorted(common)], may_last=is_apart)
+        self._stored_head = self._stored(head, [self._records[n] for n in common], is_shared=True)
+        self._stored_records: dict[int, _Stored] = {}
+
+    def _head(self, records: list[StoredRecord], *, may_last: bool) -> Head:
+        collector, namespace = self._collector, self._table.namespace
+        # As in a process pool, tasks share the state of their modules. So do the jobs of a program, whose
+        # package may keep a model in a global.
+        lasting = [
+            name
+            for name in sorted(collector.modules if may_last else ())
+            if self._first.pool or (is_editable(name) and not is_in_notebook())
+        ]
+        probes = map(collector.packer.probes.get, map(Kind.MODULE.name_for, lasting))
+        state = [this_process(), self._first.pool, *(each and each.digest for each in probes)]
+        return Head(
+            records=list(map(_packable, records)),
+            firm=sorted(name for name in collector.firm if not name.startswith(ROOT)),
+            unsent=collector.unavailable,
+            lasting=lasting,
+            state=blake3(repr(state).encode()).digest(16),
+            sources=self._sources,
+            main={name: namespace[name] for name in ("__file__", "__package__") if namespace.get(name)},
+            imports=environment.imports(self._light, namespace),
+            pending_imports=lazy_imports.pending(),
+            argv=[os.fsencode(str(each)) for each in sys.argv],
+            machine=machine_id(),
+            path=list(map(os.fsencode, own_path())),
+            n_first=len(own_path(is_first=True)),
+        )
+
+    def _stored(self, value: object, records: Iterable[StoredRecord], *, is_shared: bool) -> _Stored:
+        split = self._split
+        others = split.take()
+        packed: Packed = b"".join(wire.pack_apart(value, split=split).whole())
+        least_bytes = _SHARED_BYTES if is_shared and len(self.numbers) > 1 else _SINGLE_BYTES
+        if len(packed) > least_bytes and split.is_possible():
+            packed = split.add(Source.of(packed), value)
+        parts, split.parts = split.take(), others
+        return _Stored(packed, parts, b"".join(marks_in(bytes(each.parts[0])) for each in records))
+
+    def _common_fields(self) -> dict[str, Any]:
+        """Return the entries of `CallParcel` that are the same for all jobs."""
+        collector, bundle = self._collector, self._bundle
+        needed = [bundle.modules[name].source for name in bundle.needed]
+        may_keep = any("once" in identifiers(code) for code in collector.codes)
+        fields: dict[str, Any] = {
+            "preloads": list(preloads.before(bundle)) if is_in_notebook() else [],
+            "may_keep": may_keep or any(b".once" in source for source in needed),
+        }
+        if bundle.modules:
+            fields["modules"] = bundle.packed
+            if len(bundle.packed) > _SHARED_BYTES and self._split.is_possible():
+                fields["modules"] = bundle.content_name
+                self._stored_head.parts[bundle.content_name] = Part(Source.of(bundle.packed), _MODULES)
+        if self._plane is None:
+            return fields
+        texts = self._texts.union(*map(strings_in, needed))
+        if found := environment.for_calls(self._plane, texts, self._first.cfg.get("env", ())):
+            fields["environment"] = found
+        hidden = collector.packer.hidden
+        if hidden and (file := environment.private_file(self._plane, hidden.for_private_file(), None)):
+            fields["keys"] = file
+        return fields
+
+    def describe(self, call: Thunk, reference: Mapping[str, Any] | None, id: str) -> Described:
+        """Return one of the calls, and add its content to the split."""
+        number = self.numbers[call]
+        places = self._places[number]
+        for n in self._needs[number]:
+            if n not in self._stored_records:
+                record = self._records[n]
+                self._stored_records[n] = self._stored(
+                    _packable(record), [record], is_shared=record.is_shared
+                )
+        own = [self._stored_records[n] for n in self._needs[number]]
+        size = self._common_bytes + sum(self._sizes[n] for n in self._needs[number])
+        limit = call.options.capture_limit
+        if size > (limit or size) or (size > transport.WARN_BYTES and not self._split.is_possible()):
+            transport.check_size(_body(call), call.args, call.kwargs, size, limit)
+        for each in (self._stored_head, *own):
+            self._split.parts |= each.parts
+        parcel = CallParcel(
+            head=self._stored_head.packed,
+            records=[each.packed for each in own],
+            places=places,
+            id=id,
+            number=number,
+            **self._common,  # type: ignore[typeddict-item]
+        )
+        is_bound = len(places) > 1
+        if places[FUNCTION] not in self._of_functions:
+            self._of_functions[places[FUNCTION]] = self._function_fields(call)
+        fn = self._of_functions[places[FUNCTION]] | {"parcel": parcel}
+        if reference is not None and not is_bound:
+            fn = {name: fn[name] for name in ("modules", "parcel")} | dict(reference)
+            if self._has_code:  # otherwise, a worker with another Python may run it
+                fn["runtime"] = dict(transport.RUNTIME)
+        if marks := b"".join(each.marks for each in (self._stored_head, *own)):
+            fn["results"] = marks
+        args = [None if str(n) in places else each for n, each in enumerate(call.args)]
+        kwargs = {key: None if f"={key}" in places else each for key, each in call.kwargs.items()}
+        cfg: dict[str, Any] = {}
+        if is_bound:
+            fn["bound"] = True
+            shown_kwargs = {name: self._shown(each) for name, each in call.kwargs.items()}
+            cfg["shown"] = [wire.pack(list(map(self._shown, call.args))), wire.pack(shown_kwargs)]
+        if is_submitted_call(call.cfg):
+            cfg["fingerprint"] = self._fingerprint(call, places, args, kwargs)
+        return Described(fn, args, kwargs, cfg, self._resume() if call.options.resume else None)
+
+    def _function_fields(self, call: Thunk) -> dict[str, Any]:
+        body = _body(call)
+        source = source_text(body)
+        hidden = self._collector.packer.hidden
+        return {
+            "kind": "pickle",
+            "source": hidden.redacted(source, list(self._collector.texts)) if hidden and source else source,
+            "sources": [[file, 1, text] for file, text in self._sources.items()],
+            "qualname": qualname_of(call.fn),
+            "where": where(body),
+            "runtime": dict(transport.RUNTIME),
+            "modules": sorted(uses.installed(used_modules(self._collector.code, self._collector))),
+        }
+
+    @functools.cached_property
+    def _has_code(self) -> bool:
+        """Whether the parcel has a function or a class by value."""
+        probes = self._collector.packer.probes.values()
+        return any(each.by_value - {id(sys.modules.get(name)) for name in each.modules} for each in probes)
+
+    def _shown(self, value: object) -> Any:
+        """Return an argument as listings show it. A `repr` may end in the middle of a credential."""
+        short = shown(value)
+        if not (self._collector.packer.hidden and self._collector.packer.hidden.references):
+            return short
+        if type(short) is Pickled:
+            return Pickled(short.type, short.text and f"<{short.type.rpartition('.')[2]}>", b"")
+        return "***" if any(key in repr(short) for key in credentials.memory.texts.values()) else short
+
+    def _fingerprint(self, call: Thunk, places: Mapping[str, str], *others: object) -> str:
+        """Return a digest by which a duplicate of a job is recognized."""
+        probes = self._collector.packer.probes
+        own = {place: probes[name].digest for place, name in sorted(places.items())}
+        args, kwargs = others
+        packed = wire.pack([own, args, sorted(kwargs.items()), call.options.ranks])  # type: ignore[attr-defined]
+        return blake3(self._common_digest + packed).hexdigest(16)
+
+    @functools.cached_property
+    def _common_digest(self) -> bytes:
+        collector, cfg = self._collector, self._first.cfg
+        names = (
+            name for name in collector.firm & collector.packer.probes.keys() if not name.startswith(ROOT)
+        )
+        values = {
+            label_of(name): collector.packer.probes[name].digest for name in sorted(names) if _is_input(name)
+        }
+        sources = [self._bundle.modules[name].source for name in sorted(self._bundle.needed)]
+        files = cfg["files"].identity()["files"] if "files" in cfg else None
+        return blake3(repr([values, sources, files, environment.digest()]).encode()).digest(16)
+
+    def _resume(self) -> Resume:
+        store = None if self._plane is None else capabilities(self._plane).path
+        stores = [] if store is None else [str(store)]
+        return Resume(kind="", every=settings.snapshot_every(), sources=self._sources, store=stores)
+
+
+def _is_input(name: str) -> bool:
+    return Kind.VARIABLE.includes(name) or Kind.MODULE.includes(name)
+
+
+def _cannot_pickle(table: Table, value: object) -> bool:
+    return not can_pickle(value, table)
+
+
+def _has_no_identity(value: object) -> bool:
+    """Return whether an argument can stay in the envelope, where listings read it."""
+    kind = type(value)
+    if kind is tuple:
+        return len(value) < 64 and all(map(_has_no_identity, value))  # type: ignore[arg-type, call-overload]
+    return value is None or kind in (bool, int, float, wire.ResultOf) or (kind is str and len(value) < 4096)  # type: ignore[arg-type]
+
+
+def _packable(record: StoredRecord) -> list[Any]:
+    return list(record._replace(parts=[Buffer(memoryview(part)) for part in record.parts]))
+
+
+def _reached(starts: Iterable[int], refers: Sequence[set[int]], without: set[int]) -> set[int]:
+    found: set[int] = set()
+    waiting = list(starts)
+    while waiting:
+        if (n := waiting.pop()) not in found and n not in without:
+            found.add(n)
+            waiting += refers[n]
+    return found
+
+
+@functools.lru_cache(maxsize=256)
+def _excerpt(text: str, codes: frozenset[CodeType]) -> str:
+    if not parsed(text):  # a cell as it was typed
+        text = _IPYTHON_LINE.sub(r"\1pass", text)
+    # Python compiles a method call differently if the name is imported, even in a block that is left out.
+    return excerpt(text, codes) + "".join(f"\nimport {name}" for name in imported_names(text))
