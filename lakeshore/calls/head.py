@@ -50,6 +50,8 @@ class Head(TypedDict):
         The attributes that say where ``__main__`` is.
     imports, pending_imports : list of str
         The modules that the submitter has imported, and its lazy imports.
+    at : float
+        The time of the submission.
     path, n_first
         Its import path without the installed packages, and how many of those entries precede them.
     """
@@ -64,6 +66,7 @@ class Head(TypedDict):
     imports: list[str]
     pending_imports: list[str]
     argv: list[bytes]
+    at: float
     machine: str
     path: list[bytes]
     n_first: int

@@ -18,6 +18,7 @@ from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import Assigned, tolerating
+from lakeshore.base.text import some
 from lakeshore.calls import randomness
 from lakeshore.calls.changed import Changed
 from lakeshore.calls.head import Head, StoredRecord
@@ -218,6 +219,12 @@ class ParcelCall:
             self._explain(error)
             raise
         finally:
+            if edited := self._modules.edited_after(self._head["at"]):
+                state.note(
+                    f"the module {some(edited)} was edited after this job was submitted, and the job may have "
+                    "used the edited file. A module is sent with a job only if the notebook or the job's code "
+                    "imports it by name, and if its package is neither large nor compiled"
+                )
             if changed is not None and not state.is_forked() and state.cancel.reason is None:
                 with tolerating("store the variables that the job has changed"):
                     changed.store(state.sink)

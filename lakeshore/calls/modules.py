@@ -6,10 +6,13 @@ import contextlib
 import sys
 from collections.abc import Iterator, Sequence
 from importlib.machinery import ModuleSpec
+from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-from lakeshore.analysis.modules import is_standard_or_ours, loaded_own_modules
+from lakeshore.analysis.editable import loaded_editable_modules
+from lakeshore.analysis.modules import is_standard_or_ours, loaded_own_modules, location_of
+from lakeshore.base.file_version import modified_at
 from lakeshore.base.integrations.imports import ImportHook
 from lakeshore.base.posix import read_file
 from lakeshore.functions.project import module_origins
@@ -53,6 +56,12 @@ class SubmittedModules:
             if origin.file is not None and wanted != (origin.file, origin.source):
                 return True
         return not edited_versions().keys() <= self.bundle.modules.keys()
+
+    def edited_after(self, at: float) -> list[str]:
+        """Return the modules that were not sent, and that this process has imported from a later edit."""
+        names = {*loaded_own_modules(), *loaded_editable_modules()} - self.bundle.modules.keys()
+        files = {name: location_of(sys.modules[name]).file for name in sorted(names)}
+        return [name for name, file in files.items() if file and modified_at(Path(file), 0.0) > at]
 
     @contextlib.contextmanager
     def importing(self, first: Sequence[str], last: Sequence[str]) -> Iterator[None]:

@@ -8,6 +8,7 @@ import linecache
 import os
 import re
 import sys
+import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import CodeType
@@ -260,6 +261,7 @@ class _Calls:
             imports=environment.imports(self._light, namespace),
             pending_imports=lazy_imports.pending(),
             argv=[os.fsencode(str(each)) for each in sys.argv],
+            at=time.time(),
             machine=machine_id(),
             path=list(map(os.fsencode, own_path())),
             n_first=len(own_path(is_first=True)),

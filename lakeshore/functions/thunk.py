@@ -624,7 +624,11 @@ class Thunk:
             from lakeshore.functions.project import sending
 
             if (with_code, self.fn.__class__, builtins.id(self.fn)) not in batch:
-                pushed = None if sending.needs_owners_folder(self.fn, remote) else with_code(self.fn, remote)
+                pushed = (
+                    None
+                    if sending.needs_owners_folder(self.fn, remote)
+                    else with_code(self.fn, remote, force=False)
+                )
                 batch[with_code, self.fn.__class__, builtins.id(self.fn)] = pushed
             if pushed := batch[with_code, self.fn.__class__, builtins.id(self.fn)]:
                 reference, cfg["code"] = pushed

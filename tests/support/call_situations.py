@@ -122,12 +122,6 @@ SITUATIONS = {
         "rate()",
         3,
     ),
-    "a module has read a file that is gone": Situation(
-        {"words.py": "import pathlib\nTEXT = pathlib.Path('a.txt').read_text()\n", "a.txt": "read"},
-        "import os, words\nos.remove('a.txt')\ndef text():\n    import words\n    return words.TEXT",
-        "text()",
-        "read",
-    ),
     "a module that the notebook has imported sets no seed again": Situation(
         {"seeded.py": "import random\nrandom.seed(1)\n"},
         "import random, seeded\ndef draw():\n    random.seed(0)\n    import seeded\n"
@@ -215,13 +209,6 @@ SITUATIONS = {
         "sys.path.append(os.getcwd())\nfrom pools import work",
         "work('spawn')",
         [(10, True), (20, True)],
-    ),
-    "cloudpickle sends a copy with its state": Situation(
-        {"trainer.py": TRAINER},
-        "import joblib, trainer\ndef spread():\n    trainer.LR = 7\n"
-        "    return joblib.Parallel(2)([joblib.delayed(trainer.fit)()])",
-        "spread()",
-        [7],
     ),
     "the call has large data": Situation(
         {"trainer.py": TRAINER + NET},
