@@ -50,6 +50,8 @@ class Head(TypedDict):
         The attributes that say where ``__main__`` is.
     imports, pending_imports : list of str
         The modules that the submitter has imported, and its lazy imports.
+    import_arguments : dict
+        The result of `arguments.of_imports`.
     at : float
         The time of the submission.
     path, n_first
@@ -64,8 +66,9 @@ class Head(TypedDict):
     sources: dict[str, str]
     main: dict[str, Any]
     imports: list[str]
+    import_arguments: dict[str, list[str]]
     pending_imports: list[str]
-    argv: list[bytes]
+    argv: list[str]
     at: float
     machine: str
     path: list[bytes]

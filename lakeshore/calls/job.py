@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import linecache
 import os
-import sqlite3
 import sys
 import traceback
 from collections.abc import Callable, Iterator
@@ -124,7 +123,7 @@ class ParcelCall:
         ending.callback(sys.modules.__setitem__, "__main__", sys.modules["__main__"])
         sys.modules["__main__"] = self._main
         ending.callback(setattr, sys, "argv", sys.argv)
-        sys.argv = list(map(os.fsdecode, head["argv"]))
+        sys.argv = list(head["argv"])
         for file, text in head["sources"].items():
             linecache.cache[file] = (len(text), None, [f"{line}\n" for line in text.split("\n")], file)
         job = submitter.of_job
@@ -144,7 +143,7 @@ class ParcelCall:
     def load(self, args: list[Any], kwargs: dict[str, Any]) -> Callable[..., Any]:
         """Return the function, and put the arguments of the parcel among those of the envelope."""
         head, option = self._head, self._option
-        process_settings.import_all(head["imports"])
+        process_settings.import_all(head["imports"], head["import_arguments"])
         lazy_imports.declare(head["pending_imports"])
         with tolerating("record the job's modules"):
             module_origins.record_new()
@@ -215,6 +214,8 @@ class ParcelCall:
             self._table.truncate(1)  # the function may free its arguments
         try:
             yield
+            # The tasks of a pool may share a module's connection, and a later one may commit.
+            lending.check_committed(None if is_submitted_call(state.envelope.cfg) else self._clients)
         except Exception as error:
             self._explain(error)
             raise
@@ -253,15 +254,8 @@ class ParcelCall:
         for client, kind in reversed(kinds.with_kinds(self._clients)):
             with tolerating("release a client"):
                 kind.settle(client)
-                driver_of = received.DRIVERS.for_class(type(client))
-                if driver_of is None and kind.database(client) is None:
+                if received.DRIVERS.for_class(type(client)) is None and kind.database(client) is None:
                     continue
-                db = client if driver_of is None else driver_of(client)
-                if isinstance(db, sqlite3.Connection) and db.in_transaction:
-                    self._state.note(
-                        "the job's uncommitted changes to a database were rolled back, because the job had "
-                        "its own copy of the notebook's connection. Call `commit()` in the job"
-                    )
                 # A pool has no `close`, and connects again only when it is used.
                 client.close() if hasattr(client, "close") else kind.reopen(client)
 

@@ -30,13 +30,14 @@ from lakeshore.calls import environment, randomness
 from lakeshore.calls.collecting import CallCollector
 from lakeshore.calls.head import Head, StoredRecord
 from lakeshore.cell_jobs.client.inputs import check_far_clients, used_modules
+from lakeshore.cell_jobs.client.refusal import refuse_losses
 from lakeshore.cells import generators
 from lakeshore.cells.clients import credentials, lending
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling.picklers import Probe, can_pickle
 from lakeshore.cells.pickling.table import Table, without_collections
-from lakeshore.cells.settings import process_settings, unread
+from lakeshore.cells.settings import arguments, process_settings, unread
 from lakeshore.errors import CaptureError
 from lakeshore.functions import fixed_ranks, transport, uses
 from lakeshore.functions.body import BodyWrapper
@@ -165,7 +166,7 @@ class _Calls:
 
     def _check(self, calls: Sequence[Thunk], *, is_far: bool) -> None:
         """Refuse the calls if a job would lack something, and warn of what may go wrong."""
-        collector, table = self._collector, self._table
+        collector = self._collector
         packer = collector.packer
         for name in sorted(packer.refused.keys() & collector.firm):
             if Kind.VARIABLE.includes(name):
@@ -174,8 +175,12 @@ class _Calls:
         if is_far:
             check_far_clients(packer, set(filter(Kind.VARIABLE.includes, collector.firm)))
         transport.warn_of_undefined(collector.functions())
-        notes = [*collector.notes, *unread.take_notes("notebook", "job")]
-        notes += collector.own.notes(collector.modules, table, packer)
+        notes = refuse_losses(collector, collector.own, collector.code)
+        notes += [
+            *collector.notes,
+            *unread.take_notes("notebook", "job"),
+            *collector.own.notes(collector.modules),
+        ]
         for note in notes:
             warn_user(note, EnvironmentWarning)
 
@@ -250,6 +255,7 @@ class _Calls:
         ]
         probes = map(collector.packer.probes.get, map(Kind.MODULE.name_for, lasting))
         state = [this_process(), self._first.pool, *(each and each.digest for each in probes)]
+        imports = environment.imports(self._light, namespace)
         return Head(
             records=list(map(_packable, records)),
             firm=sorted(name for name in collector.firm if not name.startswith(ROOT)),
@@ -258,9 +264,10 @@ class _Calls:
             state=blake3(repr(state).encode()).digest(16),
             sources=self._sources,
             main={name: namespace[name] for name in ("__file__", "__package__") if namespace.get(name)},
-            imports=environment.imports(self._light, namespace),
+            imports=imports,
+            import_arguments=arguments.of_imports(imports),
             pending_imports=lazy_imports.pending(),
-            argv=[os.fsencode(str(each)) for each in sys.argv],
+            argv=arguments.storable(sys.argv),
             at=time.time(),
             machine=machine_id(),
             path=list(map(os.fsencode, own_path())),

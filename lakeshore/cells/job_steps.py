@@ -225,7 +225,7 @@ def _load(
     """Repeat the notebook's imports and load its variables and settings. Return a note for each problem."""
     table = variables.table
     close_outdated()
-    process_settings.import_all(cell["imports"])
+    process_settings.import_all(cell["imports"], cell.get("import_arguments", {}))
     lazy_imports.declare(cell.get("pending_imports", ()))
     register_sources(shell, sources_of(cell))
     table.namespace.update(dict.fromkeys(cell["deletes"]))
@@ -238,7 +238,8 @@ def _load(
     for name, value, error in chain(
         live, defining(unpack(rest.mapped(sink.content.open), table), table.namespace)
     ):
-        if error is not None and (name in cell["required"] or Kind.HELD.includes(name)):
+        lacks_state = Kind.MODULE.includes(name) and name in cell["firm"] and label_of(name) in sys.modules
+        if error is not None and (name in cell["required"] or Kind.HELD.includes(name) or lacks_state):
             raise _load_error(name, error) from error
         if error is not None:
             notes.append(_not_loaded(name, error))

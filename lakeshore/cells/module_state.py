@@ -6,30 +6,38 @@ gives every other place the value from the import, so the result does not depend
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import importlib
 import os
 import re
 import sys
 from pathlib import PurePath
-from types import ModuleType
+from types import GeneratorType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from lakeshore.analysis.editable import is_editable
-from lakeshore.analysis.modules import is_own, location_of, names_installed_module, namespace_of
+from lakeshore.analysis.modules import (
+    is_own,
+    is_users_definition,
+    location_of,
+    names_installed_module,
+    namespace_of,
+)
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import rebuild
 from lakeshore.cells.clients.standard import leaving_clients
+from lakeshore.cells.own_modules.repeated_imports import import_again
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.trained.left_behind import CanSend
 from lakeshore.functions.project import guesses, unobserved
 from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of
-from lakeshore.functions.project.module_places import ABSENT, is_data, put, survives_copying
+from lakeshore.functions.project.module_places import ABSENT, is_data, is_generic, put, survives_copying
 from lakeshore.shipping.moved_paths import moved
+
+_Parts = tuple[tuple[Any, tuple[Any, ...]], ...]
+"""Each key with ``(value,)``, with ``(None, parts)``, or with ``()`` if the other process keeps its own."""
 
 _DEVICE: Final = re.compile(r"(cpu|cuda|mps|xpu)(:\d+)?")
 
@@ -55,6 +63,8 @@ def reduce_module(module: ModuleType, can_send: CanSend, *, is_near: bool, is_gu
         is_withheld = is_guess and is_possible_credential(place.path, place.value)
         if not is_withheld and _is_sendable(origin, place, can_send):
             values[place.path] = place.value
+        elif not is_withheld and (parts := _changed_parts(origin, place, can_send)) is not None:
+            values[place.path] = Call(merged, (name, place.path, parts))
         elif origin.is_changed(place):
             left.add(place.path)
     deleted = origin.paths() - present.keys() - left
@@ -64,11 +74,83 @@ def reduce_module(module: ModuleType, can_send: CanSend, *, is_near: bool, is_gu
     return own_module, (name,), (reset, values, sorted(deleted), sorted(left)), None, None, set_places
 
 
-def left_behind(name: str, can_send: CanSend) -> list[str]:
-    """Return the changed places of a module that cannot be sent, by their full names."""
-    origin = origin_of(name)
+def lost_places(origin: Origin, can_send: CanSend) -> list[Place]:
+    """Return the changed places of a module that cannot be sent."""
     changed = filter(origin.is_changed, origin.places())
-    return [f"{name}.{place.path}" for place in changed if not _is_sendable(origin, place, can_send)]
+    unsendable = (place for place in changed if not _is_sendable(origin, place, can_send))
+    return [place for place in unsendable if _changed_parts(origin, place, can_send) is None]
+
+
+def left_behind(name: str, can_send: CanSend) -> list[str]:
+    """Return the full names of the `lost_places` of a module."""
+    return [f"{name}.{place.path}" for place in lost_places(origin_of(name), can_send)]
+
+
+def _changed_parts(origin: Origin, place: Place, can_send: CanSend) -> _Parts | None:
+    """Return the `_parts_of` a value that cannot be sent as a whole, if it has ever changed in place."""
+    if origin.is_rebound(place) or not (place.path in origin.in_parts or origin.is_changed(place)):
+        return None
+    origin.in_parts.add(place.path)
+    if is_generic(place.owner):
+        return tuple(
+            (kind, (function,)) for kind, function in place.value.items() if can_send((kind, function))
+        )
+    with leaving_clients():
+        return _parts_of(place.value, can_send, ()) if survives_copying(place.owner, place.value) else None
+
+
+def _table_of(value: Any) -> Any:
+    """Return the items of a dict, the attributes of a plain object of the user's, or None."""
+    kind = type(value)
+    is_plain = kind is SimpleNamespace or all(map(is_users_definition, kind.__mro__[:-1] or [kind]))
+    return value if issubclass(kind, dict) else getattr(value, "__dict__", None) if is_plain else None
+
+
+def _parts_of(value: Any, can_send: CanSend, outer: tuple[int, ...]) -> _Parts | None:
+    """Return what can be sent of a dict or an object, such as the settings beside a connection."""
+    table = _table_of(value)
+    if table is None or not can_send(list(table)):
+        return None
+    parts: list[Any] = []
+    for key, item in list(table.items()):
+        if id(item) in (*outer, id(value)):
+            parts.append((key, ()))
+        elif can_send(item):
+            parts.append((key, () if is_possible_credential(str(key), item) else (item,)))
+        elif (inner := _parts_of(item, can_send, (*outer, id(value)))) is not None:
+            parts.append((key, (None, inner)))
+        elif type(item) is GeneratorType or (type(item) is list and any(map(can_send, item))):
+            return None  # the change may be in there
+        else:
+            parts.append((key, ()))
+    return tuple(parts)
+
+
+def merged(name: str, path: str, parts: _Parts) -> Any:
+    """Return the import's own value of a place, after giving it the parts from the other process."""
+    if not _may_change(own_module(name)):
+        return None
+    origin = origin_of(name)
+    origin.in_parts.add(path)
+    if is_generic(owner := origin.owners.get(path.removesuffix("registry"))):
+        for kind, (function,) in parts:
+            owner.register(kind, function)
+    else:
+        _merge(origin.imported(path), parts)
+    return origin.imported(path)
+
+
+def _merge(value: Any, parts: _Parts) -> None:
+    table = _table_of(value)
+    if table is None:  # such as the None that this process has instead of a connection
+        return
+    for key in table.keys() - dict(parts).keys():
+        del table[key]
+    for key, content in parts:
+        if len(content) == 1:
+            table[key] = content[0]
+        elif content:
+            _merge(table.get(key), content[1])
 
 
 def _is_imported_as(name: str, module: ModuleType) -> bool:
@@ -147,10 +229,7 @@ def _is_credential(value: object) -> bool:
 
 def own_module(name: str) -> ModuleType:
     """Import one of the user's modules, whose output the other process has already displayed."""
-    if name in sys.modules:
-        return sys.modules[name]
-    with contextlib.redirect_stdout(None):
-        return importlib.import_module(name)
+    return import_again(name)
 
 
 def imported_function(module: str, path: str) -> Any:

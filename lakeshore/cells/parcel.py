@@ -46,7 +46,7 @@ from lakeshore.cells.pickling.table import LONG_TEXT, MISSING, Table
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.errors import DispatchError
-from lakeshore.functions import capture, columns
+from lakeshore.functions import capture, columns, markers
 from lakeshore.functions.finalizers import disarm
 from lakeshore.functions.pickler import Culprit, Unpickler
 from lakeshore.planes.base import capabilities
@@ -158,6 +158,17 @@ class _Attributes:
         return vars, (self._owner,)
 
 
+class _Adopted:
+    """Pickles as a library's global container, with the items of `own`, whose number it gets."""
+
+    def __init__(self, own: Any, place: markers.Place) -> None:
+        self.own = own
+        self._place = place
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return rebuild.adopted, (self._place.module, *self._place.steps, self.own.copy())
+
+
 _BY_NAME: Final = (*DEFINITIONS, _Attributes)
 
 
@@ -232,6 +243,8 @@ class Packer:
         Makes the hasher of each probe. By default, the digests are those of `input_digest`.
     is_result : bool
         Whether a job packs the values for its notebook, whose copies then complete the files of writers.
+    adopts : bool
+        Whether a value that is a library's global container remains that library's in the other process.
 
     Attributes
     ----------
@@ -248,8 +261,14 @@ class Packer:
     """
 
     def __init__(
-        self, table: Table, hasher: Callable[[], Hasher] | None = None, *, is_result: bool = False
+        self,
+        table: Table,
+        hasher: Callable[[], Hasher] | None = None,
+        *,
+        is_result: bool = False,
+        adopts: bool = False,
     ) -> None:
+        self._place_of = markers.place_of_container if adopts else lambda _: None
         self._is_result = is_result
         self._table = table
         self._hasher = hasher
@@ -261,6 +280,11 @@ class Packer:
         self.written: dict[str, written.Versions] = {}
         self.hidden: credentials.Hidden | None = None
         self._links: NewLinks  # during `pack`
+
+    @property
+    def table(self) -> Table:
+        """The table that numbers the objects."""
+        return self._table
 
     @functools.cached_property
     def _owners(self) -> dict[int, object]:
@@ -358,6 +382,7 @@ class Packer:
                 not issubclass(kind, ModuleType),
                 name not in first,
                 not issubclass(kind, (type, FunctionType)),
+                self._place_of(self.probes[name].root) is None,  # before the values that contain it
                 # A bulk is pickled object by object if an earlier value has one of its parts.
                 -sum(len(bulk.parts) for bulk in self.probes[name].bulks.values()),
                 ranks.get(name, 0),
@@ -426,6 +451,8 @@ class Packer:
         buffers: list[pickle.PickleBuffer] = []
         pickler = self._pickler_for(name)(_InSteps(file), self._table, anchors, buffers.append)
         pickler.bulks = {key: bulk for key, bulk in self.probes[name].bulks.items() if self._is_whole(bulk)}
+        if not is_loose and id(value) not in self._table.numbers and (place := self._place_of(value)):
+            value, pickler.bulks = _Adopted(value, place), {}
         try:
             with warnings.catch_warnings(action="ignore"):
                 pickler.dump(value)
@@ -508,6 +535,8 @@ def _lasting(pickler: VariablePickler, probe: Probe, carriers: set[int]) -> dict
     """
     lasting = {}
     for key, (slot, obj) in pickler.memo.copy().items():
+        if type(obj) is _Adopted:
+            lasting[slot] = obj.own
         is_bulk = type(obj) is Bulk or (type(obj) is Slice and obj.n_parts > 0)
         if key not in probe.seen and key not in carriers and not is_bulk:
             continue

@@ -99,6 +99,17 @@ def module_global(home: str, name: str, kind: str) -> Any:
     return value
 
 
+def adopted(home: str, name: str, copy: Any) -> Any:
+    """Give a library's global container the items of a copy, and return it. Without one, return the copy."""
+    with contextlib.suppress(ImportError):
+        own = vars(module(home)).get(name)
+        if type(own) is type(copy) and not is_kept(module(home)):
+            own.clear()
+            own.extend(copy) if type(own) is list else own.update(copy)
+            return own
+    return copy
+
+
 def sharing_instance(kind: Any, name: str) -> Any:
     """Make an instance whose attributes are those in the dict `name` of its class."""
     obj = object.__new__(kind)

@@ -200,6 +200,8 @@ class Cell(TypedDict):
         The prefixes of the paths of the plane's store, which may be in the project. Old kernels omit it.
     imports : list of str
         The modules that the notebook has imported.
+    import_arguments : dict
+        The result of `arguments.of_imports` for them. Earlier releases omit it.
     pending_imports : list of str
         The result of `lazy_imports.pending`, unless it is empty.
     modules : dict
@@ -248,6 +250,7 @@ class Cell(TypedDict):
     texts: list[str]
     own_files: NotRequired[list[str]]
     imports: list[str]
+    import_arguments: NotRequired[dict[str, list[str]]]
     pending_imports: NotRequired[list[str]]
     modules: dict[str, list[Any]]
     editable: NotRequired[dict[str, list[Any]]]

@@ -27,7 +27,7 @@ from lakeshore.base.patching import tolerating
 from lakeshore.cells.ending import generated_in, variables_in
 from lakeshore.cells.request import Cell, CellSource, sources_of
 from lakeshore.cells.resume.tracebacks import without_wrappers
-from lakeshore.cells.settings import process_settings
+from lakeshore.cells.settings import arguments, process_settings
 from lakeshore.cells.settings.shown_warnings import ShownWarnings
 from lakeshore.wire.parcel_records import SHELL, Kind, label_of
 from lakeshore.worker import display, output, patches
@@ -204,7 +204,7 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
 def job_shell() -> JobShell:
     """Return the shell of this process, creating it on first use. The process then runs only cells."""
     if not JobShell.initialized():
-        sys.argv = ["ipykernel_launcher.py", "-f", "kernel.json"]  # what `parse_args` finds in a notebook
+        sys.argv = list(arguments.OF_KERNEL)  # what `parse_args` finds in a notebook
         config = Config()
         config.HistoryManager.enabled = False
         main = sys.modules["__main__"]

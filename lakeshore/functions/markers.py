@@ -15,6 +15,7 @@ import operator
 import struct
 import sys
 import weakref
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import repeat
 from types import FunctionType, MemberDescriptorType, ModuleType
@@ -33,6 +34,7 @@ _Read = Callable[[str, Mapping[str, Any]], Iterator[tuple[object, "Place"]]]
 _KindsIn = Callable[[str, object], Iterable[type]]
 
 _NEVER_SOUGHT: Final = frozenset({FunctionType, type, *ATOMS})
+_CONTAINERS: Final = (dict, list, set, defaultdict, OrderedDict)
 _MOST_ATTRIBUTES: Final = 8
 _POINTER_BYTES: Final = struct.calcsize("P")
 _OWN_PICKLE: Final = ("__reduce_ex__", "__setstate__", "__del__")
@@ -233,6 +235,19 @@ def _modules_in(module: str, names: Mapping[str, Any]) -> Iterator[tuple[object,
             yield value, Place(module, (name,))
 
 
+def _containers_in(module: str, names: Mapping[str, Any]) -> Iterator[tuple[object, Place]]:
+    if package_of(module) not in sys.stdlib_module_names:  # `sys.path` and the like belong to one process
+        for name, value in names.items():
+            if issubclass(type(value), _CONTAINERS) and str(name)[:2] != "__" and name not in _LAST_VALUES:
+                yield value, Place(module, (name,))
+
+
+def place_of_container(obj: object) -> Place | None:
+    """Return the global of a library that is this dict, list or set, such as the ``config`` of Dask."""
+    return _CONTAINER_GLOBALS.find(obj) if any(type(obj) is kind for kind in _CONTAINERS) else None
+
+
+_CONTAINER_GLOBALS: Final = _Index(_containers_in, lambda name, _: _CONTAINERS)
 _MODULES: Final = _Index(_modules_in)
 _GLOBALS: Final = _Index(_globals_in)
 _PARTS: Final = _Index(parts_of_definitions, _kinds_of_parts)

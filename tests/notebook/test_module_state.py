@@ -156,8 +156,6 @@ PACKER = zlib.compressobj()
     nb.ok(enter(nb, source, "1"), "m.HELD['rows'][100_001] = m._HIDDEN[500] = 1")
     shown = nb.submit("read()")
     assert [name for name in names if name in shown] == ["HELD", "_HIDDEN", "PACKER"]
-    shown = nb.kernel.run("%%lakeshore run q\nseen = read()").text
-    assert [name for name in names if name in shown] == ["HELD", "_HIDDEN", "PACKER"]
     nb.ok("m._LARGE, m._CONNECTION = bytes(70_000_000), m.Handle()")
     shown = nb.submit("read()")
     assert "_LARGE" in shown and "_CONNECTION" not in shown
@@ -218,8 +216,8 @@ def test_a_change_to_a_cached_result_is_named(nb, home_of_caches):
     nb.ok("read()")
     assert "cached" not in nb.submit("read()")
     nb.ok(CHANGE_CACHES.format(m=m))
-    for shown in (nb.submit("read()"), nb.kernel.run("%%lakeshore run q\nseen = read()").text):
-        assert [name for name in CACHED if name in shown] == CACHED[:-1], shown
+    shown = nb.submit("read()")
+    assert [name for name in CACHED if name in shown] == CACHED[:-1], shown
 
 
 def test_a_credential_is_not_sent_on_a_guess(nb):

@@ -145,17 +145,9 @@ def test_changes_that_cannot_be_pickled_are_named(k):
     k.ok("links.n = 1")
     assert quietly(k, RUN + "links.db.execute('select 1').fetchone(), links.n") == "((1,), 1)"
     k.ok("links.tools['limit'] = 2; links.db = mine = sqlite3.connect('')")
-    assert "`links.db`, `links.tools`" in k.run(RUN + "links.n = 2").text
+    assert "The job uses `links.db`" in k.run(RUN + "links.db.close()").text
+    quietly(k, RUN + "links.n = links.tools['limit']")
     assert k.ok("links.db is mine, links.tools['limit'], links.n") == "(True, 2, 2)"
-
-
-@pytest.mark.long
-def test_a_registration_with_a_generic_function_is_named(k):
-    write(k, generic="import functools\n@functools.singledispatch\ndef f(x): return 'any'")
-    k.ok("import generic")
-    assert quietly(k, RUN + "generic.f(1)") == "'any'"
-    k.ok("generic.f.register(int, str)")
-    assert "`generic.f.registry`" in k.run(RUN + "generic.f(1)").text
 
 
 @pytest.mark.long

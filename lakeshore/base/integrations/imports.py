@@ -66,6 +66,19 @@ class Watch:
                 patch(self._patches, module)
 
 
+class Notice(Watch):
+    """Calls a listener with the name of each module that is about to be imported. It may raise an error."""
+
+    def __init__(self, listener: Callable[[str], object]) -> None:
+        super().__init__(Patches())
+        self._listener = listener
+
+    def wants(self, name: str) -> bool:
+        """Call the listener."""
+        self._listener(name)
+        return False
+
+
 @contextlib.contextmanager
 def patched(*sources: Source) -> Iterator[None]:
     """Apply patches while the block runs, also to the modules that it imports."""
@@ -100,7 +113,7 @@ class ImportHook(MetaPathFinder):
 
     def find_spec(self, fullname: str, path: Any, target: ModuleType | None = None) -> ModuleSpec | None:
         """Find the module with the other finders, and wrap its loader to report when it is loaded."""
-        if not any(watch.wants(fullname) for watch in self.watches):
+        if not [watch for watch in self.watches if watch.wants(fullname)]:  # it asks each `Notice` too
             return None
         search = threading.get_ident(), fullname
         if search in self._searches:  # another hook that asks all finders has come back to this one

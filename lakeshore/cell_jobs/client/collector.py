@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -22,8 +23,9 @@ from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
 from lakeshore.cell_jobs.held.variables import Group
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer
+from lakeshore.cells.pickling.cached_results import refills
 from lakeshore.cells.pickling.links import LINKING
-from lakeshore.cells.pickling.picklers import Probe
+from lakeshore.cells.pickling.picklers import Probe, can_pickle
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import Lookups
 from lakeshore.cells.resident.footprints import tensors_among
@@ -79,7 +81,7 @@ class Collector:
     ) -> None:
         self.job_inputs = job_inputs
         self.unavailable: dict[str, str] = {}
-        self.packer = Packer(table)
+        self.packer = Packer(table, adopts=True)
         self.codes: set[CodeType] = set()
         self.texts: set[str] = set()
         self.modules: set[str] = set()
@@ -117,6 +119,7 @@ class Collector:
             self._want(name)
         self._want_named_modules(code)
         self._want_found(guesses, guesses.needed_tables, math.inf)
+        self._want_cached_results()
         self.firm = {*self.packer.probes, *self.packer.refused, *self.job_inputs.claims}
         self._required = ()
         # What follows is sent in case the cell reads it.
@@ -295,6 +298,13 @@ class Collector:
                 package, _, leaf = name.rpartition(".")
                 if (package in self.modules and leaf in identifiers) or "__subclasses__" in identifiers:
                     self._want_module(name)
+
+    def _want_cached_results(self) -> None:
+        probes = self.packer.probes.values()
+        objects = {key: obj for probe in probes for key, (index, obj) in probe.seen.items() if index}
+        can_send = functools.partial(can_pickle, table=self._table)
+        for index, (label, refill) in enumerate(refills(objects, self.modules, can_send)):
+            self._add(Kind.CELL.name_for(f"{index}:{label}"), refill)
 
     def _want_changed_modules(self) -> None:
         """Add the other modules that have changed, since the cell may reach them by a computed name."""

@@ -24,7 +24,8 @@ from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.client.collector import Collector
 from lakeshore.cell_jobs.client.editable import EditableUse
 from lakeshore.cell_jobs.client.hashes import kernel_seed
-from lakeshore.cell_jobs.client.modules import Modules, cache_notes
+from lakeshore.cell_jobs.client.modules import Modules
+from lakeshore.cell_jobs.client.refusal import refuse_losses
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.held.job_inputs import JobInputs, base_name
 from lakeshore.cell_jobs.held.variables import HeldVariables, Link
@@ -35,9 +36,8 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer, Parcel, references_digest
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource
-from lakeshore.cells.settings import environment, of_notebook, unread
+from lakeshore.cells.settings import arguments, environment, of_notebook, unread
 from lakeshore.cells.shell import read_settings
-from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
 from lakeshore.functions.uses import imports_of
 from lakeshore.planes.place import machine_id
@@ -192,6 +192,7 @@ def collect(
     left = {name: why for name, why in packer.refused.items() if Kind.VARIABLE.includes(name)}
     required = code.reads.keys() & collector.firm
     _check_sent(required, left, code)
+    notes = refuse_losses(collector, own, code)
     if options.is_hosted and not job_inputs.link.is_local:
         check_far_clients(packer, required.intersection(names))
     lending.lend(table.numbers)
@@ -233,6 +234,7 @@ def collect(
         sources=_sources(shell, file, collector, in_code),
         texts=[packer.hidden.redacted(line, ()) if packer.hidden else line for line in _lines_of(texts)],
         imports=imports,
+        import_arguments=arguments.of_imports(imports),
         modules={} if options.is_hosted else modules,
         unsent_modules=[*refused_modules, *collector.incomplete_modules],
         environment=stored,
@@ -259,11 +261,9 @@ def collect(
     )
     if pending := lazy_imports.pending():
         cell["pending_imports"] = pending
-    notes = [left_behind_note(label, "notebook") for label in packer.left_behind]
     notes += unread.take_notes("notebook", "job")
     notes += collector.notes
-    notes += own.notes(collector.modules, table, packer)
-    notes += cache_notes(collector.modules, map(namespace.get, names))
+    notes += own.notes(collector.modules)
     sent = list(dict.fromkeys(name for name in (*names, *job_inputs.claims) if name not in left))
     return Inputs(
         table=table,

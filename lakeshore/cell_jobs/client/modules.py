@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import ast
-import functools
 import importlib
 import os
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,16 +16,10 @@ from lakeshore.analysis.module_source import digests_of
 from lakeshore.analysis.modules import is_own, is_own_source, loaded_own_modules, namespace_of
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.reuse.cell_identity import digest_of_repr
-from lakeshore.cells.module_state import left_behind
-from lakeshore.cells.own_modules.unverified import unverified
 from lakeshore.cells.parcel import Packer
-from lakeshore.cells.pickling.picklers import can_pickle
-from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.request import CellIdentity
-from lakeshore.functions.project import cached_results
 from lakeshore.functions.project.module_origins import Origin, current_origin, origin_of
 from lakeshore.functions.project.module_versions import source_of
-from lakeshore.notebook.notes import listed
 from lakeshore.shipping.manifest import SentModule
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.wire.parcel_records import Kind
@@ -102,39 +95,14 @@ class Modules:
             if file is not None and not has_script:
                 identity["shipment"]["files"].pop(file, None)
 
-    def notes(self, used: Collection[str], table: Table, packer: Packer) -> list[str]:
+    def notes(self, used: Collection[str]) -> list[str]:
         """Return sentences about the `used` modules that the job does not see as the user may expect."""
-        notes = [
+        return [
             f"the module {name} was edited after the notebook imported it, so the job used the notebook's "
             f"version. To use the edit, run `importlib.reload` or enable `%autoreload`"
             for name in self.edited
             if name in used
         ]
-        for name in sorted(used):
-            why = packer.refused.get(Kind.MODULE.name_for(name))
-            if why is not None:
-                notes.append(f"the job lacks the notebook's state of the module {name}: {why}")
-        can_send = functools.partial(can_pickle, table=table)
-        left = [place for name in sorted(used) for place in left_behind(name, can_send)]
-        if left:
-            notes.append(
-                f"the notebook's changes to {listed(left)} cannot be pickled, so the job lacks them. Make "
-                "these changes in the cell"
-            )
-        unknown = [place for name in sorted(used) for place in unverified(name, can_send)]
-        if unknown:
-            notes.append(
-                f"{listed(unknown)} cannot be pickled or compared with the import, so the job lacks any "
-                "changes that the notebook has made there"
-            )
-        return notes
-
-
-def cache_notes(used: Iterable[str], variables: Iterable[object]) -> list[str]:
-    """Return a sentence about the changed caches among some variables and in the `used` modules, if any."""
-    names = {function for name in used for function in cached_results.changed_in(name)}
-    names.update(cached_results.changed_among(variables))
-    return [cached_results.note_for(names)] if names else []
 
 
 def _reload_for(code: Code, namespace: dict[str, Any]) -> None:

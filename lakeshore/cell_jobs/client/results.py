@@ -74,7 +74,7 @@ def _apply_process_settings(ending: Ending, imports: list[str]) -> None:
             os.chdir(folder)
     process_settings.import_all([name for name in imports if name in ending["imported"]])
     lazy_imports.declare(ending.get("pending_imports", ()))
-    loggers.follow_log_files()
+    loggers.share_log_files()
 
 
 def _missing_notes(applied: Applied, names_before: Collection[str]) -> Iterator[str]:

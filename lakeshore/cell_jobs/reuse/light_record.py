@@ -19,6 +19,7 @@ from lakeshore.base import panics
 from lakeshore.base.patching import Patches, RunCode
 from lakeshore.cells import generators
 from lakeshore.cells.resume.process.user_code import Code, UserCode
+from lakeshore.cells.settings import arguments
 from lakeshore.functions.project import module_origins, unobserved
 from lakeshore.tracking import accesses, wrapped_calls
 from lakeshore.wire.last_changes import LastChange
@@ -107,6 +108,7 @@ class LightRecord:
         patches = self._restore.enter_context(Patches())
         patches.add(lambda: self._shell, "run_code", self._recorded)
         self._restore.enter_context(wrapped_calls.instead_of_hook())
+        self._restore.callback(arguments.start_recording())
 
     def stop(self) -> None:
         """Stop recording, and restore the patched functions."""

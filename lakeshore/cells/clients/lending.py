@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import sqlite3
 import sys
 from collections.abc import Container, Iterator
 from pathlib import Path
+from typing import Any
 
 from lakeshore.base.patching import tolerating
-from lakeshore.cells.clients import credentials, kinds, places
+from lakeshore.cells.clients import credentials, kinds, places, received
+from lakeshore.errors import TransportError
 
 
 def lend(ids: Container[int]) -> None:
@@ -30,6 +33,18 @@ def follow_returned_files() -> None:
             kind.reopen(client)
         elif place.has_changed():
             kind.refresh(client)
+
+
+def check_committed(clients: list[Any] | None) -> None:
+    """Raise if a call has left rows uncommitted in some clients, or in any. A kernel could still commit."""
+    for client, kind in kinds.with_kinds(clients):
+        driver_of = received.DRIVERS.for_class(type(client))
+        db = driver_of(client) if driver_of else kind.database(client) and client
+        if isinstance(db, sqlite3.Connection) and db.in_transaction and db.total_changes:
+            raise TransportError(
+                "the job has not committed its changes to a database, so they are lost with its copy of the "
+                "connection. Call `commit()` in the job."
+            )
 
 
 @contextlib.contextmanager

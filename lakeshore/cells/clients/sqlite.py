@@ -202,6 +202,13 @@ def _has_file(db: sqlite3.Connection) -> bool:
     return _is_open(db) and any(file for _, _, file in _rows(db, "pragma database_list"))
 
 
+def is_in_memory(db: sqlite3.Connection) -> bool:
+    """Return whether a connection is known to have a database without a file."""
+    with contextlib.suppress(sqlite3.Error):  # it belongs to another thread
+        return _is_open(db) and not _has_file(db)
+    return False
+
+
 def _reduce(db: Any, pickler: Any) -> tuple[Any, ...] | None:
     if type(db) is not Connection:
         if type(db) is sqlite3.Connection and pickler.root is db and _has_file(db):

@@ -25,6 +25,7 @@ class _Handler(NamedTuple):
     format: str | None
     date_format: str | None
     style: Any
+    encoding: str | None = None
 
 
 _Loggers = dict[str, tuple[int, bool, list[tuple[Any, ...]]]]
@@ -38,7 +39,8 @@ def by_name() -> dict[str, Any]:
 
 
 def read() -> _Loggers:
-    """Return the loggers that have a level or a handler."""
+    """Return the loggers that have a level or a handler, for a process that will write to their files too."""
+    share_log_files()
     configured: _Loggers = {}
     for name, logger in by_name().items():
         is_set_up = logger.level or logger.handlers
@@ -50,10 +52,12 @@ def read() -> _Loggers:
 
 def _form_of(handler: Any) -> _Handler | None:
     """Describe a standard handler. Return None for any other, since a library sets up its own subclasses."""
-    if type(handler) is logging.FileHandler:
-        target = shared_path(handler.baseFilename)
+    encoding = None
+    if _writes_file(handler):
+        target, encoding = shared_path(handler.baseFilename), handler.encoding
     elif type(handler) is logging.StreamHandler:
-        target = "stdout" if handler.stream is sys.stdout else "stderr"
+        is_stdout = handler.stream is sys.stdout or getattr(handler.stream, "name", None) == "stdout"
+        target = "stdout" if is_stdout else "stderr"
     else:
         return None
     formatter: Any = handler.formatter
@@ -61,10 +65,15 @@ def _form_of(handler: Any) -> _Handler | None:
         formatter = logging.Formatter()
     styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
     style = styles.get(type(formatter._style), "%")
-    form = _Handler(target, handler.level, formatter._fmt, formatter.datefmt, style)
+    form = _Handler(target, handler.level, formatter._fmt, formatter.datefmt, style, encoding)
     if type(formatter) is logging.Formatter or _suits_plain_formatter(form):
         return form
     return form._replace(format=logging.BASIC_FORMAT, style="%")
+
+
+def _writes_file(handler: Any) -> bool:
+    """Return whether a handler is one of Python's own for files. Another process only appends to its file."""
+    return issubclass(type(handler), logging.FileHandler) and type(handler).__module__.startswith("logging")
 
 
 def _suits_plain_formatter(form: _Handler) -> bool:
@@ -97,7 +106,7 @@ def _put_handlers(logger: Any, wanted: list[_Handler]) -> None:
     for target in own.keys() - {form.target for form in wanted}:
         logger.removeHandler(own[target])
     for form in wanted:
-        handler = own.get(form.target) or _new_handler(form.target)
+        handler = own.get(form.target) or _new_handler(form)
         if handler is None:
             continue
         if _form_of(handler) != form:
@@ -106,20 +115,29 @@ def _put_handlers(logger: Any, wanted: list[_Handler]) -> None:
         logger.addHandler(handler)
 
 
-def _new_handler(target: str) -> Any:
+def _new_handler(form: _Handler) -> Any:
     """Return a handler for a target, or None if this machine lacks the directory of its file."""
+    target = form.target
     if target in ("stdout", "stderr"):
         return logging.StreamHandler(getattr(sys, target))
     if Path(target).parent.is_dir():
-        return logging.FileHandler(own_path(target), delay=True)
+        return logging.FileHandler(own_path(target), encoding=form.encoding, delay=True)
     return None
 
 
-def follow_log_files() -> None:
-    """Seek the file handlers of `logging` to the end, since a job may have appended to their files."""
-    with tolerating("follow the files of logging"):
-        for logger in by_name().values():
-            for handler in logger.handlers:
-                if type(handler) is logging.FileHandler and handler.stream is not None:
-                    with contextlib.suppress(OSError, ValueError):  # it is closed, or not a regular file
-                        handler.stream.seek(0, os.SEEK_END)
+def share_log_files() -> None:
+    """Make each file handler append from now on. In mode "w", it would overwrite the lines of others."""
+    with tolerating("share the files of logging"):
+        for handler in (each for logger in by_name().values() for each in logger.handlers):
+            if not _writes_file(handler):
+                continue
+            if handler.stream is None:  # it opens the file for its first line
+                handler.mode = "a"
+                continue
+            with contextlib.suppress(OSError, ValueError):  # it is closed, or not a regular file
+                handler.stream.seek(0, os.SEEK_END)
+                if sys.platform != "win32":
+                    import fcntl
+
+                    flags = fcntl.fcntl(handler.stream, fcntl.F_GETFL)
+                    fcntl.fcntl(handler.stream, fcntl.F_SETFL, flags | os.O_APPEND)

@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable
 from types import ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.modules import loaded_own_modules, namespace_of
 from lakeshore.base.credentials import is_private_variable
-from lakeshore.cells.settings import environment
+from lakeshore.cells.settings import arguments, environment
 from lakeshore.cells.settings.environment import Changes
 
 SET_BY_THE_KERNEL: Final = ("TERM", "CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "PAGER", "GIT_PAGER")
@@ -57,4 +57,7 @@ def imports(recorded: Iterable[str], values: Iterable[Any]) -> list[str]:
     for value in values:  # these include the imports before `%load_ext`
         if issubclass(type(value), ModuleType):
             names[namespace_of(value).get("__name__", "")] = None
-    return [name for name in names if name in sys.modules and not name.startswith(("google.colab", "__"))]
+    order = {name: index for index, name in enumerate(arguments.at_import.copy())}
+    names |= dict.fromkeys(order.keys() & loaded_own_modules())  # a function or `%run` may have imported them
+    loaded = (name for name in names if name in sys.modules and not name.startswith(("google.colab", "__")))
+    return sorted(loaded, key=lambda name: order.get(name, -1))

@@ -10,14 +10,14 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib
-import sys
 import warnings
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.cells.generators import generators_of
-from lakeshore.cells.settings import loggers, unread
+from lakeshore.cells.own_modules.repeated_imports import import_all as import_all
+from lakeshore.cells.settings import arguments, loggers, unread
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.errors import NotSupported
 
@@ -97,6 +97,9 @@ _RECORDED: Final = (
         is_input=False,
     ),
 )
+_ARGUMENTS: Final = Setting(
+    "value of sys.argv", lambda m: arguments.storable(m.argv), lambda _, v: arguments.put(v)
+)
 _OF_PYTHON: Final = {
     "decimal": Setting("decimal context", _get_decimal, _put_decimal, affects_results=True),
     "logging": Setting(
@@ -119,7 +122,7 @@ def _declared(packages: Collection[str], *, is_sent: bool) -> list[tuple[str, Se
     for module, generator in generators_of(packages).items():
         found.append((module, Setting(generator_label(module), generator.get, generator.put, is_input=False)))
     found += SETTINGS.with_modules(packages)
-    found += _OF_PYTHON.items()
+    found += [*_OF_PYTHON.items(), ("sys", _ARGUMENTS)]
     return [(module, setting) for module, setting in found if setting.is_sent == is_sent]
 
 
@@ -183,12 +186,3 @@ def put(name: str, value: Any, *, is_sent: bool = True) -> None:
 def not_applied(name: str, error: Exception) -> str:
     """Return the note for a setting that raised an error."""
     return f"the {name} could not be applied ({type(error).__name__}: {error})"
-
-
-def import_all(names: list[str]) -> None:
-    """Import modules for their side effects, skipping those that this process cannot import."""
-    for name in names:
-        if name not in sys.modules:
-            # The kernel has already displayed the output of this import.
-            with contextlib.suppress(Exception), contextlib.redirect_stdout(None):
-                importlib.import_module(name)

@@ -78,6 +78,8 @@ class Origin:
         The places whose value in the other process could not be sent, each with its value in this one.
     received : set of str
         The places that have their value from the other process.
+    in_parts : set of str
+        The places that cannot be sent as a whole, and that have changed in either process.
     was_changed : bool
         Whether a cell has ever found that it `has_changed`, so that a worker may have another state.
     reloaded : set of str
@@ -100,6 +102,7 @@ class Origin:
         self.gap = Gap()
         self.outdated: dict[str, Any] = {}
         self.received: set[str] = set()
+        self.in_parts: set[str] = set()
         self.was_changed = False
         self.reloaded: set[str] = set()
         self.changed_earlier: set[str] = set()

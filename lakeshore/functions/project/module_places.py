@@ -50,7 +50,7 @@ _MOST_PARTS: Final = 300
 def places_of(owner: Any) -> Mapping[str, Any]:
     """Return the attributes of an owner that are state."""
     kind = type(owner)
-    if _is_generic(owner):
+    if is_generic(owner):
         return {"registry": owner.registry}
     if kind is FunctionType:
         found = {name: value for name, value in vars(owner).items() if name[:2] != "__"}
@@ -72,7 +72,7 @@ def places_of(owner: Any) -> Mapping[str, Any]:
     return {name: value for name, value in names if _is_module_state(owner, name, value)}
 
 
-def _is_generic(value: object) -> bool:
+def is_generic(value: object) -> bool:
     """Return whether a value is a `functools.singledispatch` function."""
     return type(value) is FunctionType and type(vars(value).get("registry")) is MappingProxyType
 
@@ -108,7 +108,7 @@ def owners_in(module: ModuleType) -> dict[str, Any]:
         if id(value) in seen or _is_of_another_module(value, module):
             continue
         seen.add(id(value))
-        if _is_owner(value) or _is_generic(value):
+        if _is_owner(value) or is_generic(value):
             owners[f"{path}."] = value
         todo += ((f"{path}.{name}", part) for name, part in _definitions_in(value))
     return owners
@@ -160,7 +160,7 @@ def survives_copying(owner: object, value: object) -> bool:
     """Return whether a copy of the data in a place can stand for it."""
     if issubclass(type(value), argparse.ArgumentParser):  # it compares strings by identity
         return False
-    if _is_generic(owner):  # its registry is a view of a dict that only the function can change
+    if is_generic(owner):  # its registry is a view of a dict that only the function can change
         return False
     # A library's metaclass may have registered the attributes of its classes, as SQLAlchemy's does.
     is_managed = issubclass(type(owner), type) and type(owner) not in (type, abc.ABCMeta)

@@ -1,5 +1,6 @@
 """The ``rcParams`` of matplotlib, and its backend."""
 
+import os
 from typing import Any, Final
 
 from lakeshore.cells.call_settings.features import IN_CALLS
@@ -39,7 +40,9 @@ def _get_rc(matplotlib: Any) -> dict[str, Any]:
 
 
 def _put_rc(matplotlib: Any, changed: dict[str, Any]) -> None:
-    if _get_rc(matplotlib).get("backend") != changed.get("backend"):
+    # A call has no shell for the inline backend. Its worker chooses Agg, and displays the figures.
+    is_possible = "backend" in changed or os.environ.get("MPLBACKEND") != "agg"
+    if is_possible and _get_rc(matplotlib).get("backend") != changed.get("backend"):
         matplotlib.use(changed.get("backend", INLINE_BACKEND))
     _put_style(matplotlib, changed)
 

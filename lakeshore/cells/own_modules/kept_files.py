@@ -1,0 +1,135 @@
+"""Keep the existing files as they are while the top level of one of the user's modules runs again.
+
+The first import has already done its deletions and writes, and the files may since have got the results of
+other jobs. A repeated import therefore changes only what it has created itself, and skips the rest.
+"""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import io
+import os
+import shutil
+import subprocess
+import tempfile
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+from lakeshore.base.patching import Wrapper, replaced
+from lakeshore.tracking.accesses import absolute, is_users_file
+
+_IN_SHELL: Final = 'rm() { :; }; mkdir() { command mkdir -p "$@"; }; ' if os.name == "posix" else ""
+_thread: Final = threading.local()
+
+
+class _Import:
+    """What one import does to files. Each public method takes the original function and its arguments."""
+
+    def __init__(self) -> None:
+        self._created: set[Path] = set()
+        self._diverted: list[tuple[Any, str]] = []
+
+    def _is_kept(self, given: Any) -> bool:
+        if isinstance(given, int):
+            return False
+        path = Path(absolute(given))
+        return is_users_file(str(path)) and self._created.isdisjoint([path, *path.parents])
+
+    def _is_taken(self, given: Any) -> bool:
+        """Return whether a path that is about to be written `_is_kept` and exists."""
+        if self._is_kept(given) and not os.path.lexists(given):
+            self._created.add(Path(absolute(given)))
+        return self._is_kept(given)
+
+    def open(self, original: Any, file: Any, mode: str = "r", *args: Any, **keywords: Any) -> Any:
+        is_writing = "w" in mode or "x" in mode or ("a" in mode and "+" not in mode)
+        if not (is_writing and self._is_taken(file) and Path(os.fsdecode(file)).is_file()):
+            return original(file, mode, *args, **keywords)
+        with tempfile.TemporaryFile() as scratch:
+            opened = original(file, mode, *args, **keywords | {"opener": lambda *_: os.dup(scratch.fileno())})
+        self._diverted.append((weakref.ref(opened), absolute(file)))
+        return opened
+
+    def open_descriptor(self, original: Any, path: Any, flags: int, *args: Any, **keywords: Any) -> Any:
+        is_taken = flags & (os.O_CREAT | os.O_TRUNC) and self._is_taken(path)
+        return original(path, flags & ~os.O_TRUNC if is_taken else flags, *args, **keywords)
+
+    def mkdir(self, original: Any, path: Any, *args: Any, **keywords: Any) -> Any:
+        return None if self._is_taken(path) else original(path, *args, **keywords)
+
+    def link(self, original: Any, src: Any, dst: Any, *args: Any, **keywords: Any) -> Any:
+        return None if self._is_taken(dst) else original(src, dst, *args, **keywords)
+
+    def remove(self, original: Any, path: Any, *args: Any, **keywords: Any) -> Any:
+        with replaced(_thread, running=None):  # `rmtree` names the files within a directory by a descriptor
+            return None if self._is_kept(path) else original(path, *args, **keywords)
+
+    def rename(self, original: Any, src: Any, dst: Any, **keywords: Any) -> None:
+        if self._is_kept(src):
+            return
+        if not self._is_taken(dst):
+            original(src, dst, **keywords)
+        elif Path(os.fsdecode(src)).is_file():  # the temporary file of an atomic write
+            Path(os.fsdecode(src)).unlink()
+
+    def command(self, original: Any, args: Any, *others: Any, **keywords: Any) -> Any:
+        if isinstance(args, str) and keywords.get("shell", original.__name__ == "system"):
+            args = _IN_SHELL + args
+        elif isinstance(args, (list, tuple)) and list(args[:1]) == ["rm"]:
+            args = ["true"]
+        return original(args, *others, **keywords)
+
+    def finish(self) -> None:
+        """Let the files that are still open, such as logs, append to the real ones from now on."""
+        for reference, path in self._diverted:
+            if (opened := reference()) is not None and not opened.closed:
+                opened.flush()
+                with Path(path).open("a+b" if opened.readable() else "ab") as real:
+                    os.dup2(real.fileno(), opened.fileno(), inheritable=False)
+
+
+_GUARDS: Final[dict[ModuleType, dict[str, Callable[..., Any]]]] = {
+    builtins: {"open": _Import.open},
+    io: {"open": _Import.open},
+    os: {
+        "open": _Import.open_descriptor,
+        "mkdir": _Import.mkdir,
+        "system": _Import.command,
+        **dict.fromkeys(("link", "symlink"), _Import.link),
+        **dict.fromkeys(("remove", "unlink", "rmdir", "truncate"), _Import.remove),
+        **dict.fromkeys(("rename", "replace"), _Import.rename),
+    },
+    shutil: {"rmtree": _Import.remove},
+    subprocess: dict.fromkeys(("call", "run"), _Import.command),
+}
+
+
+class _Guarded(Wrapper):
+    """A module may keep this function, so outside of a repeated import it only calls the original."""
+
+    def __init__(self, module: ModuleType, name: str) -> None:
+        super().__init__(getattr(module, name), f"{module.__name__}:{name}")
+        self._guard = _GUARDS[module][name]
+
+    def __call__(self, *args: Any, **keywords: Any) -> Any:
+        running = getattr(_thread, "running", None)
+        if running is None:
+            return self.__wrapped__(*args, **keywords)
+        return self._guard(running, self.__wrapped__, *args, **keywords)
+
+
+@contextlib.contextmanager
+def keeping_files() -> Iterator[None]:
+    """Guard this thread in the block. An audit hook could only raise errors, and would stay for good."""
+    running = _Import()
+    with contextlib.ExitStack() as stack:
+        stack.callback(running.finish)
+        stack.enter_context(replaced(_thread, running=running))
+        for module, guards in _GUARDS.items():
+            stack.enter_context(replaced(module, **{name: _Guarded(module, name) for name in guards}))
+        yield
