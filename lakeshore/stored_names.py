@@ -40,6 +40,7 @@ class Move(NamedTuple):
 MOVES: Final = (
     Move("cells.arrays", "integrations.torch.tensors", "fill_tensor make_tensor"),
     Move("cells.bulks.slices", "stored_loaders", "load_array"),
+    Move("cells.call_settings.own_classes", "calls.earlier", "of_job"),
     Move(
         "cells.devices.reducers",
         "integrations.torch.devices.reducers",

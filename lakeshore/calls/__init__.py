@@ -10,4 +10,5 @@
 Add no special case to them. An input that does not fit is refused, or is fixed in `lakeshore.cells`.
 
 The submitter starts in `sending`, and the worker in `job`. `lakeshore.wire.parcel_calls` has the format.
+`earlier` reads the calls that releases up to 0.6.0 have stored.
 """

@@ -12,7 +12,7 @@ import sys
 from abc import ABCMeta
 from collections.abc import Callable, Iterable, Sequence
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
-from typing import Any, NamedTuple, Self, cast
+from typing import Any, Final, NamedTuple, Self, cast
 
 import cloudpickle
 from cloudpickle import cloudpickle as engine
@@ -616,6 +616,11 @@ def _import_listed(name: str) -> Any:
         return None
 
 
+new_module: Final[Callable[[str, dict[str, Any]], ModuleType]] = engine.dynamic_subimport
+make_module = new_module
+"""Returns the module for one that a pickle has by value. `lakeshore.calls.earlier` replaces it."""
+
+
 def _make_module(name: str, names: dict[str, Any]) -> ModuleType:
     """Create a module that a pickle has by value. In a job, a copy is the job's one module of that name."""
     job = running.current()
@@ -624,8 +629,7 @@ def _make_module(name: str, names: dict[str, Any]) -> ModuleType:
     if job is not None and name == CHANGES:
         for module, values in names.items():
             job.changes.setdefault(module, {}).update(values)
-    made: ModuleType = engine.dynamic_subimport(name, names)
-    return made
+    return make_module(name, names)
 
 
 class Unpickler(windows.Unpickler):

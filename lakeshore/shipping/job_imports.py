@@ -32,7 +32,7 @@ _running: list[Hashable] = []
 _last_owner: Hashable = None
 
 
-class _SentImporter(SourceLoader):
+class SentImporter(SourceLoader):
     """A finder and loader for the modules whose source was sent with a job, or saved with a kernel.
 
     The modules in `unedited` are loaded from their files as usual, so that later edits are noticed.
@@ -46,6 +46,7 @@ class _SentImporter(SourceLoader):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        """Return the spec of a module that was sent."""
         if fullname not in self._modules:
             return None
         if fullname in self._unedited:
@@ -53,7 +54,7 @@ class _SentImporter(SourceLoader):
         return importlib.util.spec_from_loader(fullname, self)
 
     def get_filename(self, name: str) -> str:
-        # A loader recognizes a package by this file name, which a namespace package lacks.
+        """Return a module's file. A loader recognizes a package by its name, which a namespace lacks."""
         file = self._modules[name].file
         return file or str(self._namespace_folder(name) / "__init__.py")
 
@@ -67,15 +68,18 @@ class _SentImporter(SourceLoader):
         return Path(*name.split("."))
 
     def get_data(self, path: str) -> bytes:
+        """Return a source, or the content of another file."""
         if path in self._sources:
             return bytes(self._sources[path])
         return Path(path).read_bytes()  # for `pkgutil.get_data`
 
     def get_code(self, fullname: str) -> CodeType | None:
+        """Return the compiled source, with the paths of the job's host."""
         code = super().get_code(fullname)
         return code and moved_code(code)
 
     def exec_module(self, module: ModuleType) -> None:
+        """Run a module."""
         if module.__file__ is not None:
             module.__file__ = moved_file(module.__file__)
         super().exec_module(module)
@@ -118,7 +122,7 @@ def importing_saved(sources: Mapping[str, Sequence[Any]]) -> Iterator[None]:
     """Import modules as they were, even if their files have been edited since. They remain loaded."""
     modules = modules_in(sources)
     edited = show_edited(modules, is_final=False)
-    importer = _SentImporter(modules, unedited=modules.keys() - edited)
+    importer = SentImporter(modules, unedited=modules.keys() - edited)
     sys.meta_path.insert(0, importer)
     try:
         yield
@@ -211,7 +215,7 @@ def _sent_first(modules: Mapping[str, SentModule], owner: Hashable) -> Iterator[
         is_this_version = name in _kept and _kept[name] == owner
         if name in sys.modules and not is_this_version:
             aside[name] = sys.modules.pop(name)
-    importer = _SentImporter(modules)
+    importer = SentImporter(modules)
     sys.meta_path.insert(0, importer)
     try:
         yield

@@ -21,6 +21,7 @@ PICKLED = {
     "cells.arrays": "fill_tensor make_array make_mapped make_object_view make_tensor make_view",
     "cells.bulks.slices": "load load_array",
     "cells.bulks.transfer": "Loaded load_bulk",
+    "cells.call_settings.own_classes": "of_job",
     "cells.call_values": "load",
     "cells.clients.calls": "Recorded",
     "cells.clients.credentials": "resolve",

@@ -1,0 +1,275 @@
+"""Runs a call that a release up to 0.6.0 has stored, in a process that ends after the job.
+
+Those releases pickled uninstalled code by value, into a *copy* of its module, which may lack globals. The
+job imports the user's other modules from a *bundle* of sources, and then applies the submitter's *changes*.
+``functions/project/record.py`` of 0.6.0 describes the fields of ``fn["project"]``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import importlib.util
+import operator
+import os
+import sys
+import tempfile
+from collections import ChainMap
+from importlib.machinery import BuiltinImporter, ModuleSpec
+from pathlib import Path
+from types import FunctionType, ModuleType
+from typing import TYPE_CHECKING, Any, Final
+
+from lakeshore import wire
+from lakeshore.base.integrations.registry import package_of
+from lakeshore.calls.earlier_settings import Surroundings, read
+from lakeshore.cells import generators
+from lakeshore.functions import made_classes, pickler, submitter
+from lakeshore.functions.project import module_origins
+from lakeshore.functions.project.module_places import owners_in, put
+from lakeshore.functions.reference import from_registry
+from lakeshore.planes.paths import has_files_of
+from lakeshore.shipping.job_imports import SentImporter, show_edited
+from lakeshore.shipping.manifest import SentModule
+from lakeshore.shipping.moved_paths import moved
+from lakeshore.wire.earlier import project_of
+
+if TYPE_CHECKING:
+    from lakeshore.shipping.git_trees.mount import Mount
+    from lakeshore.shipping.moved_values import MoveBack, MoveCall
+    from lakeshore.worker.running.state import RunState
+
+_COPY: Final = "__lakeshore_copy__"
+_WHOLE: Final = "__lakeshore_whole__"
+_CHANGES: Final = "__lakeshore_changes__"
+
+_needed: Final[set[str]] = set()
+"""The modules of the bundle that the job's import statements lead to."""
+
+
+class Earlier:
+    """Call `open`, load the function, call `begin`, run the function, and `close`."""
+
+    def __init__(self, state: RunState) -> None:
+        self._state = state
+        # Every part of a project can make the worker run code.
+        self._project = project_of(state.envelope) if state.rules.allow_pickled else {}
+        self._ending = contextlib.ExitStack()
+        self._surroundings = Surroundings(state, self._project, self._ending)
+        self._importer = _Importer({}, set(), records_origins=False)
+        self._copies: dict[str, ModuleType] = {}
+
+    def open(self, mount: Mount | None) -> None:
+        """Give the process what the loading of the call needs."""
+        project, envelope, registry = self._project, self._state.envelope, self._state.rules.registry
+        self._surroundings.open()
+        is_workers = registry and not envelope.fn.get("bound") and from_registry(registry, envelope.fn)
+        if is_workers or "submitter" not in project or (mount is None and "code" in envelope.cfg):
+            return
+        is_hosted = "directory" in envelope.cfg.get("origin", ()) or moved.get() is not None
+        if mount is None and not is_hosted and has_files_of(project["machine"]):
+            path = list(map(os.fsdecode, project["path"]))
+            n_first = project.get("n_first", len(path))
+            sys.path[:] = dict.fromkeys([*path[:n_first], *sys.path, *path[n_first:]])
+        if "bundle" in project:
+            self._open_bundle(wire.unpack(read(self._state, project["bundle"])), mount)
+        for name in project.get("copied", ()):
+            self._add_copy(name)
+        pickler.make_module = self._make_module
+        if "changes" in project and project.get("python") in ("", sys.implementation.cache_tag):
+            pickler.loads(wire.unpack(read(self._state, project["changes"])))
+        elif "changes" in project:
+            self._state.note("this job lacks your changes to its modules: its worker runs another Python")
+
+    def _open_bundle(self, bundle: dict[str, Any], mount: Mount | None) -> None:
+        stored, data = bundle["modules"], bundle["data"]
+        modules = {name: SentModule(_on_host(file), source) for name, (file, source, *_) in stored.items()}
+        for top in [name for name in modules if "." not in name]:
+            files = {each.import_path(n): n for n, each in modules.items() if package_of(n) == top}
+            roots = [] if mount is None else mount.paths
+            root = next((each for each in roots if Path(each, modules[top].import_path(top)).exists()), None)
+            folder = Path(str(modules[top].file)).parent
+            if root is None and not folder.is_dir():  # package data and new processes need real files
+                root = self._ending.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
+                sys.path.append(root)
+                for file, text in (data | {file: modules[files[file]].source for file in files}).items():
+                    Path(root, file).parent.mkdir(parents=True, exist_ok=True)
+                    Path(root, file).write_bytes(text)
+            for file, name in files.items() if root is not None else ():
+                modules[name] = modules[name]._replace(file=str(Path(str(root), file)))
+        for name in modules:
+            sys.modules.pop(name, None)
+        show_edited(modules, is_final=True)
+        _needed.update(bundle["needed"])
+        imported = {name for name, (_, _, mark, *_) in stored.items() if mark}
+        self._importer = _Importer(modules, imported, records_origins="unsent" in self._project)
+        sys.meta_path.insert(0, self._importer)
+
+    def _add_copy(self, name: str) -> None:
+        module = self._copies[name] = sys.modules[name] = ModuleType(name)
+        if name == "__main__":  # with this spec, a spawned process does not run the submitter's script
+            module.__spec__ = ModuleSpec(name, BuiltinImporter())
+            submitter.of_job.main = module
+        elif name in self._importer.sent:
+            self._locate(module, str(self._importer.sent[name].file))
+
+    def _locate(self, copy: ModuleType, file: str) -> None:
+        spec: Any = importlib.util.spec_from_file_location(copy.__name__, file)
+        rest = _Rest(copy, self._importer.sent.get(copy.__name__))
+        vars(copy).update(vars(importlib.util.module_from_spec(spec)), __getattr__=rest)
+
+    def _make_module(self, name: str, names: dict[str, Any]) -> ModuleType:
+        """Return the module for one that a pickle has by value."""
+        if name == _CHANGES:
+            for module, values in names.items():
+                self._importer.changes.setdefault(module, {}).update(values)
+        if _COPY not in names:
+            return pickler.new_module(name, names)
+        if name not in self._copies:
+            self._add_copy(name)
+        copy = self._copies[name]
+        if name == "__main__":
+            vars(copy).update({key: value for key, value in names.items() if key != _COPY})
+        elif copy.__spec__ is None:
+            self._locate(copy, _on_host(names.get("__file__") or f"{names['__path__'][0]}/__init__.py"))
+        return copy
+
+    def has_source_of(self, module: object) -> bool:
+        """Return whether the job imports a module from the submitted source."""
+        return module in self._importer.sent
+
+    def moved(self, relocate: MoveCall, parts: list[Any]) -> MoveBack:
+        """Give the call, the copies and the changes the paths of the host."""
+        for name in self._copies:  # `relocate` leaves imported modules alone
+            del sys.modules[name]
+        try:
+            return relocate([*parts, *map(vars, self._copies.values()), self._importer.changes])
+        finally:
+            sys.modules.update(self._copies)
+
+    def begin(self) -> None:
+        """Finish the preparation, once the function has been loaded."""
+        project = self._project
+        for copy in self._copies.values():
+            if copy.__spec__ is not None and copy.__spec__.origin is not None:
+                copy.__file__ = copy.__spec__.origin  # a host has moved it like the other paths
+            if vars(copy).pop(_WHOLE, False) and type(vars(copy).get("__getattr__")) is _Rest:
+                del vars(copy)["__getattr__"]
+        for name in project.get("registering", ()):
+            with self._surroundings.trying(f"the set-up of the module {name}"):
+                importlib.import_module(name)
+        self._importer.apply_changes()
+        if "spares" in project and self._copies:
+            self._load_spares(wire.unpack(read(self._state, project["spares"])))
+        self._surroundings.begin()
+
+    def _load_spares(self, spares: dict[str, bytes]) -> None:
+        """Load the notebook's definitions that the call may look up by name. Present globals stay."""
+        for pickled in spares.values():
+            before = [(vars(copy), vars(copy).copy()) for copy in self._copies.values()]
+            with contextlib.suppress(Exception):  # the job may not need it
+                pickler.loads(pickled)
+            for names, saved in before:
+                names.update({key: value for key, value in saved.items() if not key.startswith("__")})
+
+    @property
+    def modules(self) -> list[ModuleType]:
+        """The modules whose objects end with the job."""
+        return list(self._copies.values())
+
+    def close(self) -> None:
+        """Release the clients, and remove the temporary files."""
+        self._ending.close()
+
+
+def _on_host(stored: bytes | str) -> str:
+    file, move = os.fsdecode(stored), moved.get()
+    return os.path.normpath(file if move is None else Path(move.new, os.path.relpath(file, move.old)))
+
+
+class _Importer(SentImporter):
+    """Imports the bundle, and applies the `changes`. The submitter had `imported` some of the modules."""
+
+    def __init__(self, sent: dict[str, SentModule], imported: set[str], *, records_origins: bool) -> None:
+        super().__init__(sent)
+        self.sent = sent
+        self.changes: dict[str, dict[str, Any]] = {}
+        self._imported = imported
+        self._records_origins = records_origins
+        self._importing: list[str] = []
+
+    def exec_module(self, module: ModuleType) -> None:
+        name = module.__name__
+        self._importing.append(name)
+        try:
+            # The submitter ran this top level long ago, so a seed that it sets must not start again.
+            with generators.kept() if name in self._imported else contextlib.nullcontext():
+                super().exec_module(module)
+        finally:
+            self._importing.remove(name)
+        if self._imported.isdisjoint(self._importing):  # the submitter has imported those before any change
+            self.apply_changes()
+
+    def apply_changes(self) -> None:
+        """Put the changed values into the modules that have been imported since the last call."""
+        for name in (self.changes.keys() & sys.modules.keys()).difference(self._importing):
+            if self._records_origins:  # a repeated set-up call may need the imported values
+                module_origins.origin_of(name)
+            owners = owners_in(sys.modules[name])
+            for path, value in self.changes.pop(name).items():
+                start, dot, attribute = path.rpartition(".")
+                if start + dot in owners:  # a module may define a class only on some machines
+                    put(owners[start + dot], attribute, value)
+
+
+class _Rest:
+    """The ``__getattr__`` of a copy. It runs the module's source for a global that was not sent."""
+
+    def __init__(self, copy: ModuleType, sent: SentModule | None) -> None:
+        self._copy, self._sent = copy, sent
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return functools.partial, (getattr, None)  # a result may have the module by value
+
+    def __call__(self, attribute: str) -> Any:
+        names, name = vars(self._copy), self._copy.__name__
+        if attribute == "__all__" or not attribute.startswith("__"):  # the first starts ``import *``
+            file = Path(names["__spec__"].origin)
+            source = self._sent.source if self._sent else file.read_bytes() if file.is_file() else b""
+            code = compile(source, file, "exec", dont_inherit=True)
+            is_open = b"import *" in source and not attribute.startswith("_")
+            if attribute in ("__all__", *code.co_names) or is_open:  # libraries ask all modules for names
+                del names["__getattr__"]
+                sent = {key: value for key, value in names.items() if key != "__doc__"}
+                try:
+                    with generators.kept():
+                        exec(code, names, _Scope(names))  # noqa: S102 - the job's own module
+                finally:
+                    names.update(sent)
+            if f"{name}.{attribute}" in sys.modules:
+                names.setdefault(attribute, sys.modules[f"{name}.{attribute}"])
+        if attribute not in names:
+            raise AttributeError(f"module {name!r} has no attribute {attribute!r}")
+        return names[attribute]
+
+
+class _Scope(ChainMap[str, Any]):
+    """The scope of a top level in which the copied classes and functions keep their names."""
+
+    def __init__(self, names: dict[str, Any]) -> None:
+        super().__init__(names)
+        self._kept = {name for name, value in names.items() if issubclass(type(value), (type, FunctionType))}
+
+    def __setitem__(self, name: str, value: object) -> None:
+        if name not in self._kept:
+            super().__setitem__(name, value)
+
+
+def of_job(id: str, module: str, name: str | None, pickled: bytes) -> Any:
+    """Return the job's own version of a class in a stored setting, or else a copy."""
+    found = made_classes.by_id.get(id)
+    if found is None and name is not None and (module in _needed or module in sys.modules):
+        with contextlib.suppress(AttributeError):
+            found = operator.attrgetter(name)(importlib.import_module(module))
+    return pickler.loads(pickled) if found is None else found
