@@ -6,8 +6,8 @@ if TYPE_CHECKING:
     from lakeshore.base import hooks, once_hooks
     from lakeshore.calls import environment, job, sending, subprocesses
     from lakeshore.cell_jobs.fetch import bring_back_all
-    from lakeshore.cell_jobs.ipython_cell import submit_cell
     from lakeshore.cell_jobs.reuse.call_identity import identify
+    from lakeshore.cell_jobs.submitted import submit_cell
     from lakeshore.cell_jobs.variables import load_on_click
     from lakeshore.cells.call_settings.job import applied
     from lakeshore.cells.call_settings.rank_seeds import seeded_states, starting_from
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
         names_client,
         without_keys,
     )
-    from lakeshore.cells.ending import keeping
     from lakeshore.cells.frames import packed_frames
     from lakeshore.cells.generators import kept
     from lakeshore.cells.load import variables
@@ -33,6 +32,7 @@ if TYPE_CHECKING:
     from lakeshore.kernel.client.magic import run_in_shell
     from lakeshore.notebook.kernel_workers import ensure_thread, show_worker
     from lakeshore.notebook.panels.live_panel import show_queue, show_stream
+    from lakeshore.notebook.whole import keeping
     from lakeshore.notebook_jobs.saved import save_notebook
     from lakeshore.operations.left_files import discard_versions
     from lakeshore.outputs.writing import before_reading, before_writing
@@ -78,7 +78,7 @@ if TYPE_CHECKING:
     hooks.show_stream = show_stream
     hooks.show_worker = show_worker
     hooks.start_worker = start_worker
-    hooks.submit_ipython_cell = submit_cell
+    hooks.submit_whole_cell = submit_cell
     once_hooks.value_of = value_of
     hooks.draws_numbers = draws_numbers
     hooks.large_modules = large_modules

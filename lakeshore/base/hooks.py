@@ -56,7 +56,7 @@ fetch_key: Callable[[str, Path], bool] = _lazy("planes.default", "fetch_key")
 identify_call: Callable[[Any], list[str]] = _lazy("cell_jobs.reuse.call_identity", "identify")
 joblib_backend: Callable[..., Any] = _lazy("joblib", "Backend")
 keep_variables: Callable[[dict[str, Any], Any, Any], AbstractContextManager[object]]
-keep_variables = _lazy("cells.ending", "keeping")
+keep_variables = _lazy("notebook.whole", "keeping")
 kernel_command: Callable[[Any], None] = _lazy("kernel.client.magic", "run_in_shell")
 load_on_click: Callable[[Any, Any, str], list[str]] = _lazy("cell_jobs.variables", "load_on_click")
 load_pickled: Callable[[Any, Any], Any] = _lazy("functions.pickler", "loads")
@@ -69,7 +69,7 @@ show_queue: Callable[[Any], object] = _lazy("notebook.panels.live_panel", "show_
 show_stream: Callable[[Any], object] = _lazy("notebook.panels.live_panel", "show_stream")
 show_worker: _ShowWorker = _lazy("notebook.kernel_workers", "show_worker")
 start_worker: _StartWorker = _lazy("worker.thread", "start_worker")
-submit_ipython_cell: _SubmitCell = _lazy("cell_jobs.ipython_cell", "submit_cell")
+submit_whole_cell: _SubmitCell = _lazy("cell_jobs.submitted", "submit_cell")
 
 # What a call gets and returns.
 describe_parcel: Callable[[Any, Any, str, Any, Any, dict[Any, Any]], Any] = _lazy("calls.sending", "describe")

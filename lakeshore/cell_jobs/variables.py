@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -12,7 +13,6 @@ from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.separated import separation_notes
 from lakeshore.cells.consent import consent_file, give_consent, has_consent
 from lakeshore.cells.load import load
-from lakeshore.cells.own_modules import copied_globals
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.errors import PickleRefused
 from lakeshore.notebook.notes import listed
@@ -87,7 +87,9 @@ def _load_variables(
         for name, value in loaded.values.items()
         if namespace.get(name, value) is not value
     }
-    copied_globals.assign(loaded.values, namespace)
+    for name, value in loaded.values.items():
+        module, _, attribute = name.rpartition(".")  # a job may have stored the global of a module
+        (vars(importlib.import_module(module)) if module else namespace)[attribute] = value
     session_of(shell).light.note_assigned(loaded.values)
     line = f"loaded {listed(loaded.values) or 'no variables'} from job {id}"
     if loaded.snapshot is not None:

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import functools
-import math
 import re
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -16,33 +14,22 @@ from lakeshore.analysis.lazy_imports import LAZY_MODULES
 from lakeshore.analysis.modules import is_own, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
-from lakeshore.base.text import first_line, size
+from lakeshore.base.text import first_line
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.descriptions import descriptions
-from lakeshore.cells.own_modules.copied_globals import (
-    by_name,
-    complete_copies,
-    globals_of_copies,
-    is_jobs_module,
-    reduce_class,
-)
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling import links
 from lakeshore.cells.pickling.changes import Changes
 from lakeshore.cells.pickling.hashers import NoHash
-from lakeshore.cells.pickling.picklers import Copy, Probe, can_pickle, digest_of
+from lakeshore.cells.pickling.picklers import Copy, Probe, can_pickle
 from lakeshore.cells.pickling.table import MISSING, Table
-from lakeshore.cells.stored import write_ending
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.cells.updates import Update, in_columns, target_of
-from lakeshore.functions.completions import Inspection, report_left
-from lakeshore.functions.project import running
+from lakeshore.functions.completions import Inspection
 from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import UPDATES, Kind
-from lakeshore.worker.os_process import process_token
-from lakeshore.worker.output import Sink
 
 _OF_TORCH_COMPILE: Final = (
     r"__(compiled_fn|resume_at|builtins_dict|import|gen_rand_values|comprehension|warnings_warn_wrapper)_\w+"
@@ -182,83 +169,6 @@ def _add_updates(packer: Packer, updates: list[Update], table: Table) -> list[in
             lost.append(table.numbers[id(target_of(update))])
     packer.add(UPDATES, fit)
     return lost
-
-
-@contextlib.contextmanager
-def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> Iterator[None]:
-    """Store the variables that a submitted cell assigns or changes in the block, even if it raises.
-
-    Parameters
-    ----------
-    keep : mapping
-        ``"names"`` selects the variables. ``"bytes"`` limits their total size; the smallest are kept first.
-        A cell that resumes lists the names that it has ``"assigned"``, since its snapshot replaces all others
-        with copies.
-    """
-    wanted: Collection[str] | None = keep.get("names")
-    job = running.current()
-    hidden = contextlib.nullcontext if job is None else job.hidden  # the reader may lack the copied modules
-
-    def chosen() -> dict[str, Any]:
-        return {
-            name: value for name, value in variables_in(namespace).items() if not wanted or name in wanted
-        }
-
-    def of_copies() -> dict[str, Any]:
-        found = globals_of_copies(job)
-        return {name: found[name] for name in found if not wanted or name.partition(".")[0] in wanted}
-
-    def version_of(name: str, value: object) -> tuple[int | None, bytes | None]:
-        digest = None if is_jobs_module(value, job) else digest_of(value, namespace)
-        may_be_copy = digest is not None and "assigned" in keep and name not in keep["assigned"]
-        return None if may_be_copy else id(value), digest
-
-    def store() -> None:
-        now = chosen()
-        changed = {
-            name: by_name(value, job)
-            for name, value in now.items()
-            if name not in before or before[name] != version_of(name, value)
-        }
-        for name, value in of_copies().items():
-            # A partial copy gains globals when its source runs, and those are no changes.
-            is_comparable = name in in_modules or name.rpartition(".")[0] in complete
-            if is_comparable and in_modules.get(name) != version_of(name, value):
-                changed[name] = value
-        table = Table(namespace)
-        table.reduce_class = functools.partial(reduce_class, job)
-        refused, parcel = _pack_up_to(changed, table, keep.get("bytes") or math.inf)
-        deleted = sorted(before.keys() - now.keys())
-        ending = Ending(deleted=deleted, refused=refused, descriptions=descriptions(now, changed))
-        write_ending(sink, ending, parcel)
-
-    with hidden():
-        before = {name: version_of(name, value) for name, value in chosen().items()}
-        in_modules = {name: version_of(name, value) for name, value in of_copies().items()}
-    complete = complete_copies(job)
-    try:
-        yield
-    finally:
-        if sink.process == process_token():  # not in a process that the cell forked
-            sink.finish(has_failed=sys.exception() is not None)
-            with hidden():
-                store()
-
-
-def _pack_up_to(values: Mapping[str, Any], table: Table, most: float) -> tuple[dict[str, str], Parcel]:
-    packer = Packer(table)
-    over = {}
-    for name, value in values.items():
-        packer.add(name, value, limit=most)
-    room = most
-    for name, probe in sorted(packer.probes.items(), key=lambda item: item[1].size):
-        room -= probe.size
-        if room < 0:
-            packer.drop(name)
-            over[name] = f"the total size of the variables exceeds {size(most)}"
-    parcel = packer.pack()
-    report_left(packer.left_behind)
-    return packer.refused | over, parcel
 
 
 @dataclass(slots=True)

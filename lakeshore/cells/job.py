@@ -6,15 +6,19 @@ this module only to name the function, so the steps are in `lakeshore.cells.job_
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from lakeshore.base.install import install_command
 from lakeshore.cells.request import FORMATS, Cell
 from lakeshore.errors import TransportError
+from lakeshore.wire.codecs import fetch_result, given_results
 from lakeshore.worker import output
 
 
-def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
+def run_cell(
+    parts: list[Any], *, cell: Cell, result: str | None = None, results: dict[str, str] | None = None
+) -> Any:
     """Run a cell.
 
     Parameters
@@ -26,6 +30,8 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
     result : str, optional
         Under ``%%lakeshore submit``, the job returns the value of these variables, such as ``"x, y"``, or the
         cell's last value if the string is empty.
+    results : dict, optional
+        The jobs whose results `result_of` returns in the cell: their full ids, by the ids that it passes.
     """
     sink = output.sink()
     if cell.get("format") not in FORMATS or sink is None:
@@ -35,4 +41,6 @@ def run_cell(parts: list[Any], *, cell: Cell, result: str | None = None) -> Any:
         )
     from lakeshore.cells.job_steps import run_steps  # a kernel does not need its hundred modules
 
+    if results and (fetch := fetch_result.get()):
+        given_results.set({id: partial(fetch, full) for id, full in results.items()})
     return run_steps(parts, cell, result, sink)

@@ -23,7 +23,7 @@ from lakeshore.cells.clients import lending
 from lakeshore.cells.frames import frames_of, record_early
 from lakeshore.cells.hardware import hardware
 from lakeshore.cells.inferred_inputs import infer_inputs
-from lakeshore.cells.last_value import as_result
+from lakeshore.cells.last_value import as_result, check_started
 from lakeshore.cells.lookups import LookupWatch
 from lakeshore.cells.opened.reducers import close_outdated
 from lakeshore.cells.oversized_results import Process
@@ -56,7 +56,7 @@ from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_sett
 from lakeshore.cells.stored import write_ending
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, LakeshoreError, NotImportable, TransportError
-from lakeshore.operations.stored import Ending, files_frames, hardware_frames
+from lakeshore.operations.stored import Ending, SavingReport, files_frames, hardware_frames, saving_frames
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping import standby
@@ -101,6 +101,7 @@ def run_steps(parts: list[Any], cell: Cell, result: str | None, sink: Sink) -> A
                 live_objects.current, request, table, run.invocation_id or "", sink.content.open
             )
             notes = _load(shell, cell, Parcel.read(cell["records"], parts), variables, sink, snapshot)
+            shell.results = None if result is None else []
             error = _execute(shell, cell, variables, sink, notes, snapshot)
             if error is not None and not isinstance(error, JobCancelled):
                 with tolerating("record the frames of the error"):
@@ -133,9 +134,11 @@ def _free_deleted(like: Table, report: bytes) -> None:
 
 
 def _result(shell: JobShell, variables: str) -> Any:
+    value = next(iter(shell.results or ()), None)
     if variables:
-        return as_result(eval(variables, shell.user_ns))  # noqa: S307 - a part of the cell
-    return as_result(shell.values[0], is_displayed=True) if shell.values else None
+        value = eval(variables, shell.user_ns)  # noqa: S307 - a part of the cell
+    check_started(value, shell.user_ns)
+    return as_result(value)
 
 
 def _own_folder() -> OwnFolder | None:
@@ -448,7 +451,12 @@ def _resumable(
     shell: JobShell, cell: Cell, variables: JobVariables, sink: Sink, reads: Reads, snapshot: Snapshot | None
 ) -> Iterator[JobSession | None]:
     """Let the cell that runs in the block continue from the snapshot, and take new ones if it may."""
-    if "snapshots" not in cell:
+    if "snapshots" in cell and sys.platform == "win32":
+        obstacle = "this job takes no snapshots, because its worker runs on Windows"
+        sink.variables(
+            saving_frames(SavingReport(saved_at=None, line=None, obstacle=obstacle, notes=[], remarks=[]))
+        )
+    if "snapshots" not in cell or sys.platform == "win32":
         yield None
         return
     session = JobSession(cell, variables, sink, reads, snapshot)

@@ -60,6 +60,12 @@ class _Publisher(DisplayPublisher):  # type: ignore[misc]
 
 
 class _Hook(DisplayHook):  # type: ignore[misc]
+    def __call__(self, result: object = None) -> None:
+        if self.shell.results is None:
+            super().__call__(result)
+        else:
+            self.shell.results[:] = [result]
+
     def quiet(self) -> bool:
         return bool(self.shell.is_quiet)
 
@@ -97,6 +103,8 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
     ----------
     values : list
         The value of the cell's last expression, if there is one.
+    results : list or None
+        Gets that value instead if it is the job's result, which a panel displays.
     traceback : list of str
         The lines of its error, as a notebook shows them.
     rewrite : callable or None
@@ -104,6 +112,7 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
     """
 
     is_quiet = False
+    results: list[Any] | None = None
     rewrite: Callable[[ast.Module], ast.Module] | None = None
     _names: Mapping[str, Any] = MappingProxyType({})  # the names that IPython itself defines
     _shown_warnings = ShownWarnings()
@@ -167,6 +176,7 @@ class JobShell(InteractiveShell):  # type: ignore[misc]
                     del self.user_ns[name]
             # The last value and the frames of the last error would keep variables alive.
             self.values = []
+            self.results = None
             self.last_execution_result = None
             for name in ("last_type", "last_value", "last_traceback", "last_exc"):
                 vars(sys).pop(name, None)

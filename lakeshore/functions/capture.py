@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import functools
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from types import FunctionType, MethodType, ModuleType
+from types import FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -21,9 +22,9 @@ from lakeshore.functions.reference import reference_of
 from lakeshore.functions.source import block_of, extra_globals, inner_function, label_of, shown_file
 
 MAX_SEARCHED = 20_000
+_SEQUENCES: tuple[Any, ...] = (list, tuple, set, frozenset, deque)
 """The maximum number of objects that `path_to` visits."""
 
-_SMALL = (type(None), int, float, complex, type, ModuleType)
 """Types whose instances are never the large part of a job."""
 
 
@@ -157,50 +158,57 @@ def undefined(functions: Sequence[FunctionType]) -> Iterator[Captured]:
                 yield Captured(name, "global", None, function)
 
 
-def _parts(value: object) -> Iterator[tuple[str, object]]:
-    """Yield each part of `value` together with the syntax that accesses it: ``.name`` or ``[key]``."""
-    if isinstance(value, Mapping):
-        for key, item in list(value.items()):
+def _parts(value: Any) -> Iterator[tuple[str, object]]:
+    """Yield each part of `value` together with the syntax that accesses it: ``.name`` or ``[key]``.
+
+    Only what an object already holds is read, since a lazy registry or a proxy would compute its parts.
+    """
+    kind = type(value)
+    if issubclass(kind, dict):
+        for key, item in list(dict.items(value)):
             yield f"[{key!r}]" if len(repr(key)) < 60 else "[…]", item
-    elif isinstance(value, (list, tuple, set, frozenset, deque)):
-        for index, item in enumerate(value):
+    elif base := next((each for each in _SEQUENCES if issubclass(kind, each)), None):
+        for index, item in enumerate(list(base.__iter__(value))):
             yield f"[{index}]", item
-    elif isinstance(value, functools.partial):
+    elif issubclass(kind, functools.partial):
         yield ".func", value.func
         yield ".args", value.args
         yield ".keywords", value.keywords
-    elif isinstance(value, MethodType):
+    elif kind is MethodType:
         yield ".__self__", value.__self__
         yield ".__func__", value.__func__
-    elif isinstance(value, FunctionType):
+    elif kind is FunctionType:
         for used in names_of(value):
             yield f" → {used.name}", used.value
-    elif isinstance(value, BodyWrapper):
+    elif issubclass(kind, BodyWrapper):
         yield "", value.fn
-    if isinstance(value, FunctionType) or (isinstance(value, ModuleType) and is_installed(value)):
+    if kind is FunctionType or (issubclass(kind, ModuleType) and is_installed(value)):
         return
-    for name, item in list(getattr(value, "__dict__", {}).items()):
-        if not (isinstance(value, (type, ModuleType)) and name.startswith("__")):
-            yield f".{name}", item
-    for owner in type(value).__mro__:
-        slots = owner.__dict__.get("__slots__", ())
-        for slot in (slots,) if isinstance(slots, str) else slots:
-            if hasattr(value, slot):
-                yield f".{slot}", getattr(value, slot)
+    with contextlib.suppress(AttributeError):
+        for name, item in list(object.__getattribute__(value, "__dict__").items()):
+            if not (issubclass(kind, (type, ModuleType)) and name.startswith("__")):
+                yield f".{name}", item
+    for owner in kind.__mro__:
+        for name, slot in list(vars(owner).items()) if "__slots__" in vars(owner) else ():
+            if type(slot) is MemberDescriptorType:
+                with contextlib.suppress(AttributeError):  # it is empty
+                    yield f".{name}", slot.__get__(value)
 
 
 def path_to(root: object, culprit: object) -> str | None:
     """Return the path from `root` to `culprit` (``.guard``, ``['db'].conn``), or None."""
     if root is culprit:
         return ""
-    seen = {id(root): root}  # the references prevent the ids from being reused
+    # A logger, for one, leads to the shell, and from there to every variable. No pickle takes that way.
+    barred = [vars(sys.modules["__main__"]), sys.modules["__main__"], sys.modules]
+    seen = {id(each): each for each in (root, *barred)}  # the references prevent the ids from being reused
     queue: deque[tuple[object, str]] = deque([(root, "")])
     while queue and len(seen) < MAX_SEARCHED:
         value, path = queue.popleft()
         for step, part in _parts(value):
             if part is culprit:
                 return path + step
-            if id(part) not in seen and not isinstance(part, (str, bytes, int, float)):
+            if id(part) not in seen and not issubclass(type(part), (str, bytes, int, float)):
                 seen[id(part)] = part
                 queue.append((part, path + step))
     return None
@@ -221,7 +229,6 @@ def line_of(name: Captured) -> str:
 
 
 # Types that cannot be serialized: the prefixes of their qualified names, a description, and the fix.
-# `transport._of_a_cell` rewrites some of these fixes for notebook cells.
 _KINDS: tuple[tuple[tuple[str, ...], str, str], ...] = (
     (("IPython.", "ipykernel."), "part of this kernel",
      "Read the values that you need first, and pass those."),
@@ -343,17 +350,3 @@ def explain(
         f"cannot send {label}() by value: it captures the {name.kind} {name.name!r}{user} "
         f"of type {type_name(name.value)}{part} ({what or reason}).{place} {fix}"
     )
-
-
-def name_holding(part: object, fn: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-    """Return a label for the argument or captured value that contains `part`, with its variable name."""
-    named = [*kwargs.items(), *((each.name, each.value) for each in captured(fn, args, {}))]
-    for name, value in named:
-        if value is part or getattr(value, "base", None) is part or path_to(value, part) is not None:
-            variables = list(vars(sys.modules["__main__"]).items())
-            own = next((key for key, it in variables if it is value and not key.startswith("_")), name)
-            return name if own == name else f"{own}, passed as {name}"
-    large = [name for name, value in named if not isinstance(value, _SMALL)]
-    if len(large) == 1:
-        return large[0]
-    return f"the data of {label_of(fn)}()"

@@ -32,6 +32,7 @@ from lakeshore.planes.contract import Plane, check_id, check_name, check_number,
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import working_folder
 from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
+from lakeshore.wire.codecs import given_results
 from lakeshore.wire.content import Split
 from lakeshore.wire.envelope import ACCEPTS
 from lakeshore.wire.origin import is_submitted_call
@@ -516,7 +517,7 @@ class Thunk:
         batch = {} if shared is None else shared
         refused: PackError | None = None
         if split is not None:
-            split.label = self._label
+            split.label = lambda _: f"the data of {self.options.name or label_of(fn)}"
         try:
             packed = pack_apart(list(self.args), at="args", split=split)
             args = cast("bytes", packed) if packed.leaves else packed.data
@@ -758,14 +759,6 @@ class Thunk:
         packages = batch[key]
         return {**rest, "uses": packages} if packages else rest
 
-    def _label(self, origin: object) -> str:
-        """Return the variable, argument or captured name that a large part of this call belongs to."""
-        from lakeshore.functions.capture import name_holding
-
-        known = _signature(self.fn)
-        named = dict(zip(known.names if known else (), self.args, strict=False))
-        return name_holding(origin, self.fn, self.args[len(named) :], named | self.kwargs)
-
     def _known_in(self, batch: dict[Any, tuple[Any, list[Any]]], strings: object) -> list[Any]:
         """Return the list that the calls of this function share in a batch."""
         key = (id(self.fn), self.options.transport, self.options.capture_limit, strings)
@@ -804,6 +797,8 @@ def result_of(job: str | Thunk | list[Any] | tuple[Any, ...] | Mapping[Any, Any]
     if isinstance(job, Mapping):
         return {key: result_of(item) for key, item in job.items()}
     name = name_of(job)
+    if (fetch := given_results.get().get(name.id)) is not None:
+        return fetch()
     return ResultOf(name.id, name if isinstance(job, Thunk) else None)
 
 

@@ -71,8 +71,6 @@ __all__ = ["capture_report", "describe", "resolve"]
 WARN_BYTES = 1 << 20
 _IN_PARTS = "pickle in parts"
 """The `kind` of a pickle that has separate containers, or the recipes of clients."""
-WHOLE_CELL = "_lakeshore_cell"
-"""An attribute that marks a function as the wrapper of a whole cell, so that messages say "the cell"."""
 
 _named_parts: WeakKeyDictionary[Split, set[str]] = WeakKeyDictionary()
 _with_keys: WeakSet[Split] = WeakSet()
@@ -385,9 +383,8 @@ def capture_report(
     those functions and classes. Each size is that of the value pickled alone, or 0 if it cannot be pickled.
     """
     rows: dict[str, tuple[str, str, int]] = {}
-    for name, kind, value, user in capture.captured(fn, args, kwargs or {}):
-        is_internal = kind == "closure variable" and hasattr(user, WHOLE_CELL)
-        if not (is_internal or isinstance(value, ModuleType) or name in rows):
+    for name, _, value, _ in capture.captured(fn, args, kwargs or {}):
+        if not (isinstance(value, ModuleType) or name in rows):
             rows[name] = name, capture.type_name(value), size_of(value)
     return sorted(rows.values(), key=lambda row: -row[2])
 
@@ -401,8 +398,6 @@ def check_size(
     names = f". The largest values: {largest}" if largest else ""
     label, takes = f"{label_of(fn)}()", f"captures {shown_size(size)} of data"
     fix = "Load the data inside the function, or write it to a file and pass the path."
-    if hasattr(fn, WHOLE_CELL):
-        label, fix = "the cell", "Load the data in the cell, from a file that the worker can read."
     if limit is not None and size > limit:
         error = CaptureTooLarge(
             f"cannot send {label}: it {takes}, which is over the limit of {shown_size(limit)}{names}. {fix}"
@@ -446,22 +441,7 @@ def refusal(
         error.__traceback__ = error.__context__ = None
     advice = str(error) if type(error).__name__ == "Obstacle" else None  # a client has its own explanation
     text = capture.explain(fn, names, culprit, reason, fails, advice)
-    return CaptureError(_of_a_cell(text, label_of(fn)) if hasattr(fn, WHOLE_CELL) else text)
-
-
-def _of_a_cell(refusal: str, label: str) -> str:
-    """Reword an error about a function for a whole cell, which has neither a name nor arguments."""
-    for of_function, of_cell in (
-        (f"{label}() by value", "the cell"),
-        ("inside the function", "in the cell"),
-        ("Pass its path, and open it", "Open it"),
-        (", or pass the values needed to create it", ""),
-        ("with list(...) first", "with list(...) in an earlier cell"),
-        ("Pass its value instead: w.value", "Assign its value in an earlier cell: value = w.value"),
-        ("first, and pass those", "in an earlier cell"),
-    ):
-        refusal = refusal.replace(of_function, of_cell)
-    return refusal
+    return CaptureError(text)
 
 
 def resolve(

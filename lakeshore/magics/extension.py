@@ -117,7 +117,6 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
                 plane=plane_of(options),
                 number=number,
                 text=text,
-                seeding=session_of(self.shell).light,
             )
         except SyntaxError as error:
             raise self._without_frames(error, header, body, number) from None

@@ -6,6 +6,7 @@ C code and other programs report nothing. Of their files, only those that the ce
 from __future__ import annotations
 
 import contextlib
+import sys
 import threading
 from collections.abc import Iterator
 from itertools import count
@@ -28,7 +29,8 @@ def observing(reads: Reads, places: Places) -> Iterator[None]:
     """Record the accesses of the block in `reads`."""
     observer = None
     with contextlib.suppress(OSError), accesses.unobserved():  # such as a full disk; the cell must run anyway
-        observer = _Observer(reads, places)
+        if sys.platform != "win32":  # the reports of children rely on the files of POSIX
+            observer = _Observer(reads, places)
     with contextlib.ExitStack() as stack:
         stack.enter_context(native.reporting())
         if observer is None:

@@ -42,13 +42,14 @@ import struct
 import uuid
 import warnings
 import zoneinfo
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from decimal import Decimal
 from fractions import Fraction
 from functools import partial
 from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
+from types import MappingProxyType
 from typing import Any
 
 from msgpack import Packer, unpackb
@@ -475,6 +476,10 @@ _RESULT_MARK = b"\xf5\x9d\xc1\x8e\xf4\x85\xb2\xff"
 _ID = re.compile(b"[A-Za-z0-9_-]{1,128}")
 fetch_result: ContextVar[Callable[[str], Any] | None] = ContextVar("lakeshore_fetch_result", default=None)
 """The function that fetches another job's result. It is set while a worker decodes a job's arguments."""
+given_results: ContextVar[Mapping[str, Callable[[], Any]]] = ContextVar(
+    "lakeshore_given_results", default=MappingProxyType({})
+)
+"""In the job of a whole cell, what `result_of` calls for each job that the cell has waited for."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,17 @@ def is_submitted_call(cfg: Mapping[str, Any]) -> bool:
     return type(origin) is dict and "cell" in origin and "process" not in cfg
 
 
+def is_submitted_cell(cfg: Mapping[str, Any]) -> bool:
+    """Return whether a job's options are those of a whole cell of ``%%lakeshore submit``."""
+    origin = cfg.get("origin")
+    return type(origin) is dict and "variables" in origin and "process" in cfg
+
+
+def has_own_process(cfg: Mapping[str, Any]) -> bool:
+    """Return whether a job is such a cell, and needs nothing that only the process of `run` cells has."""
+    return is_submitted_cell(cfg) and "holder" not in cfg
+
+
 @dataclass(frozen=True, slots=True)
 class Origin:
     """Where a job was submitted from. Unknown fields are empty strings.

@@ -35,7 +35,7 @@ from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.notice import KIND as NOTICE
-from lakeshore.wire.origin import is_submitted_call
+from lakeshore.wire.origin import has_own_process, is_submitted_call
 from lakeshore.worker import job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children import gpu_use, pipe, polling
@@ -609,7 +609,11 @@ class ChildMain:
                     self._last_directory = folder
             self._collector.before_job()
             began = time.process_time()
-            script = Script() if is_submitted_call(job.cfg) or "own_folder" in job.cfg else None
+            script = (
+                Script()
+                if is_submitted_call(job.cfg) or has_own_process(job.cfg) or "own_folder" in job.cfg
+                else None
+            )
             self._script = None if "process" in job.cfg else script
             outcome = self._perform(job, claimed, reports, cancel, script)
         finally:

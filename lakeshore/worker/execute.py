@@ -6,6 +6,7 @@ Errors are returned as outcomes. Only a lost claim is raised.
 from __future__ import annotations
 
 import os
+import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
@@ -37,6 +38,7 @@ from lakeshore.functions.reference import from_registry
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire import resumable
 from lakeshore.wire.notice import KIND as NOTICE
+from lakeshore.wire.origin import is_submitted_cell
 from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.outdated import OutdatedProcess
@@ -302,7 +304,8 @@ class _Run:
                 raise  # the download was interrupted
             return failed(exc, refused=True)
         finally:
-            wire.fetch_result.reset(fetching)
+            if not is_submitted_cell(envelope.cfg):  # a cell loads its own variables
+                wire.fetch_result.reset(fetching)
         if project is not None:
             project.begin()
         try:
@@ -348,6 +351,8 @@ class _Run:
         return done
 
     def _result_of(self, job: str) -> object:
+        if is_submitted_cell(self._state.envelope.cfg):
+            self._state.names = vars(sys.modules["__main__"])
         result = loading.result_of(self._state, job)
         self.outputs.receive(job, result)
         return result

@@ -24,9 +24,9 @@ _PAUSE: Final = 20.0
 
 
 def has_panel(job: wire.Envelope) -> bool:
-    """Return whether a job is a call of ``%%lakeshore submit``. An IPython cell displays its own value."""
+    """Return whether a job is one of ``%%lakeshore submit``. A `run` cell displays its own value."""
     origin = job.cfg.get("origin")
-    return isinstance(origin, dict) and "variables" in origin and "process" not in job.cfg
+    return isinstance(origin, dict) and "variables" in origin
 
 
 def show_result(sink: Sink, value: Any, packed: bytes | None = None, *, is_swept: bool = False) -> None:

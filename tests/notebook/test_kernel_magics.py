@@ -45,7 +45,7 @@ def test_every_rejection_is_an_error_of_one_line(shared_kernel: Kernel, shared_p
         ("%lakeshore show 01NOSUCHJOB", "UnknownInvocation", "01NOSUCHJOB"),
         ("%lakeshore submt gpu", "UsageError", "submit"),
         ("f = open('/dev/null')\n", "", ""),
-        ("%%lakeshore submit gpu\nx = f.read()\nx", "CaptureError", "'f'"),
+        ("%%lakeshore submit gpu\nx = f.read()\nx", "CaptureError", "`f`"),
     ]:
         reply = kernel.run(code)
         assert (reply.status, reply.error) == (("error", ename) if ename else ("ok", None)), reply.text
@@ -73,7 +73,7 @@ def test_reattach_after_a_kernel_restart(
     kernels: Callable[[], Kernel], home: Path, plane: Dispatch, tmp_path: Path
 ) -> None:
     first = kernels()
-    first.run("%%lakeshore submit gpu -k train\nfor i in range(3):\n    yield {'i': i}\n'done'")
+    first.run("%%lakeshore submit gpu -k train\ndef train():\n    yield {'i': 0}\n    return 'done'")
     id = first.value("_lakeshore")
     first.close()
     daemon_once(home, tmp_path)

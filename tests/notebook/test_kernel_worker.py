@@ -17,11 +17,12 @@ from lakeshore import Dispatch, SyncQueue
 
 FRAMES = """%%lakeshore submit gpu -o slow --retries 2
 import os, time
-for n in range(40):
-    yield {"n": n}
-    time.sleep(0.02)
-    while n == 2 and not os.path.exists("proceed"):
-        time.sleep(0.05)
+def frames():
+    for n in range(40):
+        yield {"n": n}
+        time.sleep(0.02)
+        while n == 2 and not os.path.exists("proceed"):
+            time.sleep(0.05)
 """
 """A job that pauses after three frames until the file `proceed` exists in the kernel's directory."""
 

@@ -20,7 +20,7 @@ def test_load_names_the_model_of_a_trainer(tmp_path):
             "%lakeshore worker start gpu", "class Box: pass\nmodel, trainer, unrelated = Box(), Box(), Box()"
         )
         k.ok("trainer.model = model", "%%lakeshore submit gpu --cell --wait\ntrainer.model.weight = 3")
-        text = k.run("%lakeshore load").text
+        text = k.run("%lakeshore load _lakeshore trainer").text
         assert "`model = trainer.model`" in text
         assert "unrelated" not in text
 

@@ -108,9 +108,9 @@ def test_a_script_before_a_call_is_said_to_run_in_the_kernel(notebook):
     assert notebook.result() == 10
 
 
-def test_a_method_leaves_the_notebooks_variable_unchanged(notebook):
+def test_a_whole_cell_leaves_the_notebooks_variable_unchanged(notebook):
     notebook.enter({}, TRAINER, "total = 'of the notebook'")
-    submit(notebook, "total = trainer.fit(5)")
+    submit(notebook, "total = trainer.fit(5)", "--cell")
     assert notebook.result("total") == 10
     assert notebook.kernel.value("total") == "of the notebook"
     notebook.ok("%lakeshore load total")
@@ -139,7 +139,7 @@ def test_a_queued_method_is_cancelled_by_its_variable(notebook):
 
 def test_a_method_resumes_and_stores_what_it_has_changed(notebook):
     notebook.enter({}, TRAINER, "rates = [0.1]")
-    submit(notebook, "reached('before')\nn = 4 + len(rates)\njob = trainer.fit(n, 3)", "--resume")
+    submit(notebook, "reached('before')\nn = 4 + len(rates)\njob = trainer.fit(n, 3)", "--resume --cell")
     notebook.ok("rates = [0.2]", "%lakeshore load job")
     assert notebook.kernel.value("(job, n, trainer.total, rates)") == (10, 5, 10, [0.2])
     assert (n_crashes(notebook), times_run(notebook, "before"), times_run(notebook, 0)) == (1, 1, 1)

@@ -72,16 +72,6 @@ def test_a_whole_cell_may_use_commands_and_magics(start):
     assert kernel.ok("type(value) is Model") == "True"
     failed = kernel.run("%%lakeshore submit q -q --wait --retries 0\n!true\n1 / 0")
     assert "ZeroDivisionError" in failed.text
-
-    kernel.ok("from lakeshore import result_of\nvalues = [result_of(job)]")
-    for cell, advice in {
-        "\n!true\nvalues": "`values` contains a result_of",
-        "\n%time result_of(job)": "`result_of`",
-        "--cron '0 3 * * *' --name nightly\n!true": "subprocess",
-        "--dry-run\n!true": "subprocess",
-        "\n!true\nyield 1": "`yield`",
-        "\n!pip install torch": "separate cell",
-    }.items():
-        seen = kernel.run(f"%%lakeshore submit q {cell}")
-        assert seen.error == "UsageError"
-        assert advice in seen.text
+    refused = kernel.run("%%lakeshore submit q\n!pip install torch")
+    assert refused.error == "UsageError"
+    assert "separate cell" in refused.text

@@ -265,15 +265,18 @@ class Run:
         changeable: Collection[str],
         digests: Mapping[str, bytes] | None = None,
     ) -> None:
-        """Leave the jobs of a cell running, and show the notes and their live panel.
+        """Leave the jobs of a cell running, and show the notes and their live panel."""
+        self.leave_in_background(cell, ids, changeable, digests or {})
+        background.show(self._plane, self._queue, ids, self.notes, notifies=self._options.notify)
 
-        `digests` has those of the notebook's variables that are already known.
-        """
+    def leave_in_background(
+        self, cell: Prepared, ids: list[str], changeable: Collection[str], digests: Mapping[str, bytes]
+    ) -> None:
+        """Record what a load of these jobs must know. `digests` has the known ones of the variables."""
         for id in ids:
             self._session.jobs.note_detached(id, ())
-        marks = marks_at_start(self._held_variables, changeable, digests or {})
+        marks = marks_at_start(self._held_variables, changeable, digests)
         self._session.unloaded.add(self._plane, ids, cell.key, changeable, marks)
-        background.show(self._plane, self._queue, ids, self.notes, notifies=self._options.notify)
         warn_if_low(self._plane, has_grown=True)
 
     def _follow(

@@ -25,12 +25,15 @@ class EditableUse:
     ----------
     used : dict
         The modules of the user's own editable packages.
+    plain : dict
+        The user's other modules among them, such as those beside the notebook.
     libraries : set of str
         The other editable packages, which are too large to send.
     """
 
     def __init__(self, names: Collection[str], origins: Mapping[str, Origin]) -> None:
         self.used: dict[str, SentModule] = {}
+        self.plain: dict[str, SentModule] = {}
         self.libraries: set[str] = set()
         self._origins = origins
         self._folders: dict[str, tuple[str, ...]] = {}
@@ -71,8 +74,8 @@ class EditableUse:
             self._waiting += modules_imported(code, package)
 
     def _use(self, name: str, file: str | None, source: bytes) -> None:
-        if name in self._editable and (file is None or file.endswith(".py")):
-            self.used[name] = SentModule(file, source)
+        if file is None or file.endswith(".py"):
+            (self.used if name in self._editable else self.plain)[name] = SentModule(file, source)
 
     def add_to(self, cell: Cell, loaded: Mapping[str, list[Any]]) -> None:
         """Give a cell these modules, and the `loaded` ones that its job may import without using them."""

@@ -70,6 +70,8 @@ class JobOptions(NamedTuple):
         The files that the cell's earlier jobs have lacked on a host.
     shares_files : bool
         Whether it is one of a sweep whose jobs share a directory, which must not have links to other data.
+    pins_imports : bool
+        Whether the job also gets the present source of the user's modules that only it will import.
     """
 
     allowed: Collection[str] = ()
@@ -78,6 +80,7 @@ class JobOptions(NamedTuple):
     without: frozenset[str] = frozenset()
     wanted: Wanted | None = None
     shares_files: bool = False
+    pins_imports: bool = False
 
 
 @dataclass(slots=True)
@@ -256,9 +259,10 @@ def collect(
     )
     used = used_modules(code, collector)
     codes = [code.compiled, *filter(None, map(compile_source, code.inner)), *collector.codes]
-    EditableUse(used.union(collector.modules, *map(modules_imported, codes)), own.origins).add_to(
-        cell, editable
-    )
+    use = EditableUse(used.union(collector.modules, *map(modules_imported, codes)), own.origins)
+    use.add_to(cell, editable)
+    for name, (path, text) in use.plain.items() if options.pins_imports and not options.is_hosted else ():
+        modules.setdefault(name, [path and path.replace(os.sep, "/"), text])
     if pending := lazy_imports.pending():
         cell["pending_imports"] = pending
     notes += unread.take_notes("notebook", "job")

@@ -51,6 +51,16 @@ Offering them again would cost each cell two round trips. A cell that fails may 
 """
 
 
+class Submitted(NamedTuple):
+    """What ``%%lakeshore submit`` adds to a cell: two arguments of `run_cell`, and three of its own flags."""
+
+    result: str
+    results: dict[str, str]
+    key: str | None
+    delay: float
+    max_size: int | None
+
+
 class Prepared(NamedTuple):
     """A cell that has been read and checked.
 
@@ -62,8 +72,6 @@ class Prepared(NamedTuple):
         The ``origin`` option of its jobs.
     after, after_any : tuple of str
         The jobs that must have succeeded, or only finished, before it starts.
-    idempotency_key, delay, result
-        Set by ``%%lakeshore submit``: its ``--key`` and ``--delay``, and the `result` of `run_cell`.
     """
 
     code: Code
@@ -73,9 +81,7 @@ class Prepared(NamedTuple):
     place: dict[str, Any]
     after: tuple[str, ...]
     after_any: tuple[str, ...]
-    idempotency_key: str | None = None
-    delay: float = 0.0
-    result: str | None = None
+    submitted: Submitted | None = None
 
 
 def waits_for_all(envelope: wire.Envelope, cell: Prepared) -> bool:
@@ -141,6 +147,11 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         self._items = []
         self._skipping = None
 
+    @property
+    def envelopes(self) -> list[bytes]:
+        """Those of the jobs that have been added, until they are submitted."""
+        return [item.envelope for item in self._items]
+
     def note_success(self) -> None:
         """Record that the job has succeeded, which proves that the host has its files."""
         if self._files:
@@ -158,12 +169,13 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         """Store a job's inputs as they are now, and return its id. `cfg` is added to the job's options."""
         plane = self._plane
         id = id or new_id()
-        batch = self._stack.enter_context(Batch(plane))
+        submitted = cell.submitted or Submitted("", {}, key=None, delay=0.0, max_size=None)
+        batch = self._stack.enter_context(Batch(plane, max_size=submitted.max_size))
         parts = inputs.parcel.packable()
         if user_of(plane):
             inputs.cell["has_owner"] = True
         call = self._call(cell, inputs, parts, batch).with_cfg(**(cfg or {}))
-        envelope = call.__envelope__(id=id, plane=plane, key=cell.idempotency_key, split=batch.split)
+        envelope = call.__envelope__(id=id, plane=plane, key=submitted.key, split=batch.split)
         # Listings show the cell instead of the source of `run_cell`.
         envelope.fn = {**envelope.fn, "source": None, "where": f"cell {cell.place['cell']}"}
         envelope.fn["uses"] = packages_of(inputs.used)
@@ -174,9 +186,9 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         item = Submission(
             envelope=envelope.to_bytes(),
             id=id,
-            key=cell.idempotency_key,
+            key=submitted.key,
             priority=self._options.priority,
-            delay=cell.delay,
+            delay=submitted.delay,
             tags=check_tags([cell.key.tag, *self._options.tags]),
             after=cell.after,
             after_any=cell.after_any,
@@ -222,7 +234,11 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         inputs.cell["resident"] = job_inputs.request(
             inputs.table, inputs.values, modules, options.keep, batch.split
         )
-        result = {} if cell.result is None else {"result": cell.result}
+        result = (
+            {}
+            if cell.submitted is None
+            else {"result": cell.submitted.result, "results": cell.submitted.results}
+        )
         call = thunk(run_cell, parts, cell=inputs.cell, **result).with_options(
             name=options.name or f"cell-{cell.place['cell']}",
             retries=options.retries,
@@ -250,7 +266,9 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         if kernel_seed() is not None:
             call = call.with_cfg(hash_seed=kernel_seed())
         holder = job_inputs.holder()
-        if holder is not None:
+        if cell.submitted is not None and not (holder and holder["is_required"]):
+            call = call.with_cfg(process=new_id())  # it shares no process with the kernel's other cells
+        elif holder is not None:
             call = call.with_cfg(holder=holder)
         if inputs.last_changes:
             call = call.with_cfg(
@@ -270,8 +288,10 @@ def _check_size(parcel: Parcel) -> None:
     largest = sorted(parcel.records, key=lambda record: -record.size_bytes)[:3]
     variables = [record for record in largest if Kind.VARIABLE.includes(record.name)]
     named = ", ".join(f"`{record.name}` ({size(record.size_bytes)})" for record in variables)
-    raise CaptureTooLarge(
+    error = CaptureTooLarge(
         f"the cell's variables total {size(parcel.size)}, which exceeds the limit of {size(limit)} "
         f"(LAKESHORE_MAX_PAYLOAD). Largest variables: {named}. Load the data from a file in this "
         "cell instead."
     )
+    error.size_bytes = parcel.size
+    raise error

@@ -75,7 +75,7 @@ class LightRecord:
     ----------
     imports : dict
         The modules that the notebook has imported, in order, as keys.
-    seeded, seeded_by_cells : set of str
+    seeded : set of str
         The global generators that were seeded, and those that the notebook's own code has seeded, as opposed
         to a job on a thread.
     set_by_imports : set of str
@@ -89,7 +89,6 @@ class LightRecord:
     def __init__(self, shell: Any) -> None:
         self.imports: dict[str, None] = {}
         self.seeded: set[str] = set()
-        self.seeded_by_cells: set[str] = set()
         self.set_by_imports: set[str] = set()
         self.is_in_statement = False
         self.busy_since = self._idle_since = time.time()
@@ -191,8 +190,6 @@ class LightRecord:
         for name, state in changed.items():
             if seeds or generators.was_just_seeded(name, state):
                 self.seeded.add(name)
-        if seeds and not statement.is_ours and statement.words.isdisjoint(("submit", "thunk")):
-            self.seeded_by_cells.update(changed)
         if has_seed and any(bytecode.nested_codes(statement.code)):
             self._has_seeding_code = True
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import marshal
 import re
 from collections import deque
 from collections.abc import Iterable
@@ -92,7 +91,7 @@ class Mentions:
 
     def add(self, function: FunctionType) -> None:
         """Add a function that is pickled by value."""
-        code = _code_of(function)
+        code = function.__code__
         found = _of_code(code)
         self.names |= found.names
         self.strings |= found.strings
@@ -105,16 +104,6 @@ class Mentions:
             self.open_modules.add(str(function.__globals__.get("__name__")))
         if all_imports(code) or "import_module" in found.names:
             self.imports.update(modules_imported(code, function.__globals__.get("__package__") or ""))
-
-
-def _code_of(function: FunctionType) -> CodeType:
-    """Return a function's code, or that of the cell which `lakeshore.notebook.whole` has wrapped in it."""
-    variables = bytecode.closure_variables(function.__code__)
-    if "__cell__" not in variables or function.__closure__ is None:
-        return function.__code__
-    marshalled, *_ = function.__closure__[variables.index("__cell__")].cell_contents
-    code: CodeType = marshal.loads(marshalled)  # noqa: S302 - this process has compiled it
-    return code
 
 
 def is_self_contained(function: object) -> bool:

@@ -93,8 +93,9 @@ class KeptVariables:
             if stored.ending is None:
                 stored.read(until_ending=True)
             is_call = row["state"] != State.SUCCEEDED and is_resumable_call(stored.plane, stored.id)
-            if stored.ending is None and (is_call or may_have_snapshots(row)):  # or the cell was killed
-                return positions.has_snapshot(stored.plane, stored.id)
+            may_have_one = stored.ending is None and (is_call or may_have_snapshots(row))  # it was killed
+            if may_have_one and positions.has_snapshot(stored.plane, stored.id):
+                return True
         except WireError:
             return False
         if stored.ending is not None:

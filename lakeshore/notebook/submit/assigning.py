@@ -16,7 +16,7 @@ def variables_of(plan: Plan, options: argparse.Namespace) -> list[str]:
 
 def assign_ids(namespace: dict[str, Any], plan: Plan, options: argparse.Namespace, shape: Any) -> None:
     """Give the notebook the ids of a cell's jobs. A whole cell leaves its own variables unchanged."""
-    is_whole = plan.shape in ("cell", "ipython")
+    is_whole = plan.shape == "cell"
     for name in plan.targets if is_whole else ():
         cell_targets.remember(name, shape, job_refs.ids_in(namespace.get(name)))
     names = [name for name in (*(() if is_whole else plan.targets), options.out, "_lakeshore") if name]

@@ -7,6 +7,7 @@ import contextlib
 import functools
 import importlib
 import importlib.util
+import inspect
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -40,8 +41,8 @@ _WRAPPERS = frozenset({"partial", "lru_cache", "cache", "udf"})
 class Callee:
     """A called function as written in the cell, and its module (None if the cell defines the function).
 
-    If it `is_lazy`, a call only creates a generator or a coroutine. Release 0.5 submitted the whole cell for
-    a function that `may_stay`, so a cell that is ambiguous because of one is not refused.
+    If it `is_lazy`, a call only creates a generator or a coroutine. A call that `may_stay` can be a step
+    of a whole cell, so a cell that is ambiguous because of one is submitted as a whole, and not refused.
     """
 
     text: str
@@ -103,6 +104,11 @@ class Callees:
                     nodes = self._bound.get(root_name(base) or "", ())
                     may_stay = is_installed(module) or any(isinstance(n, ast.ImportFrom) for n in nodes)
                     return Callee(ast.unparse(func), kind_of(value) != "sync", may_stay=may_stay)
+                if module is None and isinstance(base, ast.Name) and base.id not in {*shadowed, *self._bound}:
+                    method = inspect.getattr_static(type(self._namespace.get(base.id)), attr, None)
+                    if type(method) is FunctionType and kind_of(method) != "sync":  # only a call can stream
+                        callee = Callee(ast.unparse(func), True, method.__module__, may_stay=True)
+                        return callee if callee.is_users else None
         return None
 
     def is_users(self, func: ast.expr) -> bool:

@@ -24,23 +24,21 @@ from typing import Any
 from IPython.core.error import UsageError
 
 from lakeshore import settings, wire
-from lakeshore.analysis.parsing import future_flags
-from lakeshore.analysis.scopes import as_module, awaits, loads, yields
+from lakeshore.analysis.scopes import as_module, loads
 from lakeshore.base import hooks, posix
 from lakeshore.base.start_up import collector_paused
 from lakeshore.base.text import age, size, timestamp
-from lakeshore.cells.resume.calls.whole_names import STATEMENTS
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import pickler, transport
 from lakeshore.functions.arguments import read_calls
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
 from lakeshore.functions.thunk import TRIAL, Thunk, thunk
-from lakeshore.notebook import detached_workers, job_refs, whole, windows
+from lakeshore.notebook import job_refs, windows
 from lakeshore.notebook.origin import origin
-from lakeshore.notebook.submit import hints, planner, result_calls, seeds, source
+from lakeshore.notebook.submit import hints, planner, source
 from lakeshore.notebook.submit.assigning import assign_ids, variables_of
 from lakeshore.notebook.submit.duplicates import duplicate_note
-from lakeshore.notebook.submit.following import existing_key_note, follow, variables_hint
+from lakeshore.notebook.submit.following import existing_key_note, follow
 from lakeshore.notebook.tables import Table, say
 from lakeshore.operations.members import Members
 from lakeshore.operations.ownership import own_key
@@ -73,8 +71,6 @@ class Call:
     kwargs: dict[str, Any]
     id: str = ""
     cfg: JobConfig = field(default_factory=JobConfig)
-    content: object = None
-    """Replaces `fn` in the fingerprint, since the function of a whole cell contains the cell number."""
 
     @property
     def name(self) -> str:
@@ -92,7 +88,6 @@ def submit(
     plane: Plane,
     number: str,
     text: str,
-    seeding: seeds.Seeding,
 ) -> None:
     """Submit the jobs of a cell. Nothing is stored if the cell cannot be submitted.
 
@@ -108,8 +103,6 @@ def submit(
         The cell's execution count, for tracebacks.
     text : str
         The cell as written, including the magic line. It is recorded with the jobs.
-    seeding : Seeding
-        Tells which random generators the notebook has seeded.
     """
     __tracebackhide__ = True
     _check(shell, options, plane)
@@ -140,43 +133,39 @@ def submit(
             "and otherwise contain only definitions, imports and assignments. You can also name the function "
             f"with --fn.{for_cell} Instead of a function, this cell would submit: {plan.label}"
         )
-    if plan.shape == "ipython":
-        hooks.submit_ipython_cell(shell, plan, options, header, body, plane=plane, number=number)
+    if plan.shape == "cell":
+        _check_whole_cell(options)
+        with _with_advice_on_size():
+            hooks.submit_whole_cell(shell, plan, options, header, body, plane=plane, number=number)
         return
-    if plan.shape == "cell" and options.resume and (yields(code.tree) or awaits(code.tree)):
-        raise UsageError(
-            "--resume cannot continue a cell that uses `yield` or `await` outside a function. Move a loop "
-            "that yields into a function, and end the cell with its call. Submit a cell that awaits without "
-            "--resume, and save its progress with run.checkpoint"
-        )
     _register_source(plan, code)
     if plan.shape == "call":
         _warn_of_local_work(plan)
-    states = {}
-    if plan.code is not None:
-        states = seeds.states_for(seeding, plan.code, repeats=options.cron is not None)
-    with result_calls.lent(shell.user_ns, plan.results):
-        shape, calls = _make_calls(shell, plan, options, code, flags, states)
-        if options.ranks:
-            from lakeshore.functions import fixed_ranks  # few jobs have ranks
+    shape, calls = _make_calls(shell, plan, options, flags)
+    if options.ranks:
+        from lakeshore.functions import fixed_ranks  # few jobs have ranks
 
-            fixed_ranks.check_function(calls[0].fn, plan.local.body)
-            fixed_ranks.check_names(loads(plan.calls or as_module()), shell.user_ns, plan.local.body)
-        more_hints: list[str | None] = []
-        if plan.code is None:
-            submitted = as_module(*code.tree.body[: len(plan.local.body) + 1])
-            called = as_module(*submitted.body[-1:]) if plan.calls else ast.parse(f"{plan.fn}()")
-            more_hints += shell._lakeshore_session.hashes.check_job(called, [])
-            more_hints.append(hints.changed_copies(submitted, shell.user_ns))
-        plan = replace(plan, hints=(*plan.hints, *filter(None, more_hints)))
-        _record_origin(shell, calls, number, text)
-        _add_files(plan, calls, options.queue, plane)
-        _submit_calls(shell, plan, shape, calls, options, plane)
+        fixed_ranks.check_function(calls[0].fn, plan.local.body)
+        fixed_ranks.check_names(loads(plan.calls or as_module()), shell.user_ns, plan.local.body)
+    called = as_module(code.tree.body[len(plan.local.body)]) if plan.calls else ast.parse(f"{plan.fn}()")
+    plan = replace(plan, hints=(*plan.hints, *shell._lakeshore_session.hashes.check_job(called, [])))
+    _record_origin(shell, calls, number, text)
+    _add_files(calls, options.queue, plane)
+    _submit_calls(shell, plan, shape, calls, options, plane)
     if plan.after and not options.dry_run and options.cron is None:  # those options assign no id
         _run_rest(shell, plan, flags, shows_value=not body.rstrip().endswith(";"))
 
 
-def _add_files(plan: planner.Plan, calls: list[Call], queue: str, plane: Plane) -> None:
+def _check_whole_cell(options: argparse.Namespace) -> None:
+    """Reject the flags that only a call can have."""
+    for flag in ("cron", "ranks"):
+        if getattr(options, flag) is not None:
+            raise UsageError(
+                f"--{flag} needs a call, but the whole cell would be submitted. {hints.AS_FUNCTION}"
+            )
+
+
+def _add_files(calls: list[Call], queue: str, plane: Plane) -> None:
     """Give the calls the files that they need on a host, or in case a worker cannot use this directory."""
     is_on_host = host_of(plane).placement() is not None
     if not is_on_host and not (standby.is_needed(plane) and working_folder() is not None):
@@ -185,7 +174,7 @@ def _add_files(plan: planner.Plan, calls: list[Call], queue: str, plane: Plane) 
     from lakeshore.shipping.shipment import Shipment
     from lakeshore.shipping.standby_limits import limits_for
 
-    used = [plan.code, *(part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))]
+    used = [part for call in calls for part in (call.fn, *call.args, *call.kwargs.values())]
     used += opened_files(used)
     if is_on_host:
         files: JobConfig = {"files": Shipment(Path.cwd(), used, plane=plane)}
@@ -233,7 +222,7 @@ def submit_notebook(
 
 def _register_source(plan: planner.Plan, code: source.Source) -> None:
     """Let tracebacks and `inspect` find the cell's lines under the plan's file name."""
-    lines = code.lines if plan.code is None else code.as_function(plan.name)
+    lines = code.lines
     # `linecache.checkcache` keeps an entry whose modification time is None.
     linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)
 
@@ -324,47 +313,19 @@ def _submit_calls(
     if capabilities(plane).path is not None:  # other workers are probably on other machines
         say(hints.held_gpu())
     assign_ids(shell.user_ns, plan, options, shape)
-    if options.starts_worker and windows.needs_thread(plane):
-        hooks.ensure_thread(plane, options.queue)
-    elif options.starts_worker:
-        detached_workers.ensure_for_submit(plane, options.queue)
+    if options.starts_worker:
+        windows.ensure_worker(plane, options.queue)
     follow(
         shell, plane, shape, ids, options, lambda: _show(plan, calls[0], items, ids, options, plane, has_page)
     )
 
 
 def _make_calls(
-    shell: Any,
-    plan: planner.Plan,
-    options: argparse.Namespace,
-    code: source.Source,
-    flags: int,
-    random_states: dict[str, Any],
+    shell: Any, plan: planner.Plan, options: argparse.Namespace, flags: int
 ) -> tuple[Any, list[Call]]:
     """Run the local part of the cell. Return its calls in the structure of the source, and as a flat list."""
     __tracebackhide__ = True
     namespace = shell.user_ns
-    if plan.code is not None:
-        function = whole.make_function(
-            plan.code,
-            plan.captures,
-            namespace,
-            name=plan.name,
-            source=code.text,
-            filename=plan.filename,
-            random_states=random_states,
-        )
-        setattr(function, transport.WHOLE_CELL, True)
-        call = Call(function, (), {}, content=[ast.dump(code.tree), *map(namespace.get, plan.captures)])
-        if isinstance(options.keep, int):
-            call.cfg["keep"] = {"bytes": options.keep}
-        elif options.keep != ():
-            call.cfg["keep"] = {"names": list(options.keep or ())}
-        if options.resume:
-            setattr(function, STATEMENTS, (plan.statements, flags | future_flags(code.tree)))
-            if "keep" in call.cfg:
-                call.cfg["keep"]["assigned"] = sorted(code.bound)
-        return call, [call]
     allowed = flags | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
     local = compile(shell.transform_ast(plan.local), plan.filename, "exec", allowed, dont_inherit=True)
     expression = None
@@ -548,12 +509,6 @@ def _schedule(plan: planner.Plan, calls: list[Call], options: argparse.Namespace
     """Create a schedule for the cell's call, and print the time of its next run."""
     if len(calls) > 1:
         raise UsageError(f"--cron can schedule only one call, but {plan.label} makes {len(calls)} calls")
-    # The default name contains the cell number, so rerunning the cell would add a second schedule.
-    if plan.shape == "cell" and not options.name:
-        raise UsageError(
-            "--cron requires --name when you schedule a whole cell. Add a name for the schedule, such as "
-            "--name nightly"
-        )
     queues = {schedule.name: schedule.queue for schedule in capabilities(plane).schedules()}
     schedule = SyncQueue(options.queue, dispatch=plane).schedule(
         _thunk(calls[0], plan, options),
@@ -596,9 +551,9 @@ def _show(
     with collector_paused():
         from lakeshore.notebook.panels.live_panel import show_jobs
 
-    lines = [*plan.hints, variables_hint(plan, ids[0], options), _id_hint(plane, first)]
+    lines = [*plan.hints, _id_hint(plane, first)]
     lines += [
-        existing_key_note(plane, item.key, id, has_changed=_has_changed(plan, plane, item, id))
+        existing_key_note(plane, item.key, id, has_changed=_has_changed(plane, item, id))
         for item, id in zip(items, ids, strict=True)
         if id != item.id
     ]
@@ -638,18 +593,16 @@ def _id_hint(plane: Plane, call: Call) -> str | None:
     return None
 
 
-def _has_changed(plan: planner.Plan, plane: Plane, item: Submission, id: str) -> bool:
+def _has_changed(plane: Plane, item: Submission, id: str) -> bool:
     """Return whether a submission differs from the existing job that has its key."""
     stored = job_refs.envelope_of(plane, id)
-    return stored is None or _content(plan, stored) != _content(plan, wire.Envelope.from_bytes(item.envelope))
+    return stored is None or _content(stored) != _content(wire.Envelope.from_bytes(item.envelope))
 
 
-def _content(plan: planner.Plan, envelope: wire.Envelope) -> tuple[Any, ...]:
+def _content(envelope: wire.Envelope) -> tuple[Any, ...]:
     """Return the parts of an envelope that differ if the cell has changed."""
     fn = envelope.fn
     text = str(fn.get("source") or "")
-    if plan.shape == "cell":  # skip the magic line, which contains the cell number
-        text = text.partition("\n")[2]
     return fn.get("kind"), fn.get("ranks"), fn.get("module"), text, *envelope.shown
 
 

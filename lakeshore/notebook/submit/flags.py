@@ -105,7 +105,7 @@ def add_submit(p: Parser) -> None:
         "plane is shared. This option can be repeated.",
     )
     add("--fn", metavar="NAME", help="run the cell in the kernel, then submit the function called NAME")
-    add("--cell", action="store_true", help="submit the whole cell as one job")
+    add("--cell", action="store_true", help="submit the whole cell as one job, even if it ends with a call")
     add(
         "--keep",
         type=kept_variables,

@@ -10,7 +10,6 @@ from typing import Any
 
 from lakeshore.base.text import age, first_line
 from lakeshore.notebook import job_refs
-from lakeshore.notebook.submit import hints, planner
 from lakeshore.operations.interrupts import is_interrupted
 from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.summary import name_of
@@ -46,14 +45,6 @@ def follow(
         error = outcomes[0].error
         error.args = (first_line(str(error), 300),)  # the panel already shows the traceback
     job_refs.raise_failure(outcomes)
-
-
-def variables_hint(plan: planner.Plan, id: str, options: argparse.Namespace) -> str | None:
-    """Return the hint about a whole cell's variables, excluding those that the magic itself assigns."""
-    of_magic = (options.result, options.out)
-    assigned = [name for name in plan.assigned if name not in of_magic]
-    copied = [name for name in plan.copied if name not in of_magic]
-    return hints.variables(assigned, copied, id, keeps=options.keep != ())
 
 
 def existing_key_note(plane: Plane, key: str | None, id: str, *, has_changed: bool) -> str:

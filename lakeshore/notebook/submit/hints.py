@@ -3,18 +3,11 @@
 from __future__ import annotations
 
 import ast
-import datetime as dt
-import enum
-import numbers
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import PurePath
-from types import BuiltinFunctionType, FunctionType, ModuleType
-from typing import Any
 
-from lakeshore.analysis.scopes import FUNCTIONS, bindings, leaves_unbound, own_nodes
-from lakeshore.analysis.syntax import root_name
+from lakeshore.analysis.scopes import FUNCTIONS, leaves_unbound, own_nodes
 from lakeshore.base.gpus import has_opened_gpu
 from lakeshore.base.text import size
 from lakeshore.metrics.nvidia import fullest_gpu
@@ -22,12 +15,11 @@ from lakeshore.notebook.notes import abridged
 from lakeshore.worker.children.gpu_use import advice_on_sharing
 
 NAMES_SHOWN = 6
-_TRAINS = re.compile(r"(?!train_test_split$)(partial_)?(fit|train|optimize|learn|fine_?tune)(_\w+)?")
-_UNCHANGING = (
-    *(type(None), numbers.Number, str, bytes, range, frozenset, PurePath, enum.Enum, re.Pattern),
-    *(dt.date, dt.time, dt.timedelta, ModuleType, type, FunctionType, BuiltinFunctionType),
+AS_FUNCTION = (
+    "Put the code into a function, and end the cell with its call:\n\n"
+    "    def work():\n        ...\n\n    job = work()"
 )
-_ITEMS_CHECKED = 100
+_TRAINS = re.compile(r"(?!train_test_split$)(partial_)?(fit|train|optimize|learn|fine_?tune)(_\w+)?")
 _mentioned_gpus: set[int] = set()
 
 
@@ -75,60 +67,6 @@ def assigned_names(bound: Mapping[str, list[ast.AST]]) -> tuple[str, ...]:
         for name, nodes in bound.items()
         if name != "_" and not all(isinstance(node, others) or leaves_unbound(node) for node in nodes)
     )
-
-
-def may_change(value: Any) -> bool:
-    """Return whether a job can modify this object in place. Modules, functions and classes do not count."""
-    if isinstance(value, tuple):
-        return any(not isinstance(item, (tuple, *_UNCHANGING)) for item in value[:_ITEMS_CHECKED])
-    is_ours = getattr(type(value), "__module__", "").partition(".")[0] in ("lakeshore", "functools")
-    return not (is_ours or isinstance(value, _UNCHANGING))
-
-
-def changed_copies(cell: ast.Module, namespace: Mapping[str, Any]) -> str | None:
-    """Return a hint if the cell's functions visibly modify notebook objects in place."""
-    functions = {node.name: node for node in cell.body if isinstance(node, FUNCTIONS)}
-    changed: dict[str, None] = {}
-    for function in functions.values():
-        positional = [each.arg for each in (*function.args.posonlyargs, *function.args.args)]
-        own = {*positional, *(each.arg for each in function.args.kwonlyargs), *bindings(function)}
-        given = _arguments_given(cell, function.name, positional)
-        for name in filter(None, map(root_name, _changed_in_place(function))):
-            if name in own:  # it is a notebook object only if the call passes one
-                passed = [value.id for key, value in given if key == name and isinstance(value, ast.Name)]
-                changed |= dict.fromkeys(passed)
-            else:
-                changed[name] = None
-    names = [name for name in changed if name in namespace and may_change(namespace[name])]
-    if not names:
-        return None
-    return (
-        f"the job works on a copy of {_listed(names)}, so its changes do not reach the notebook. "
-        "Return the changed values from the function"
-    )
-
-
-def _arguments_given(
-    cell: ast.Module, function: str, positional: list[str]
-) -> list[tuple[str | None, ast.expr]]:
-    """Return the parameter and value of each argument that the cell's last statement passes to a function."""
-    given: list[tuple[str | None, ast.expr]] = []
-    for node in ast.walk(cell.body[-1]):
-        match node:
-            case ast.Call(func=ast.Name(id=name)) if name == function:
-                given += zip(positional, node.args, strict=False)
-                given += [(keyword.arg, keyword.value) for keyword in node.keywords]
-    return given
-
-
-def _changed_in_place(function: ast.AST) -> Iterator[ast.expr]:
-    """Yield the objects that have an item or attribute assigned, or a method called for its side effect."""
-    for node in own_nodes(function):
-        match node:
-            case ast.Subscript(ctx=ast.Store() | ast.Del()) | ast.Attribute(ctx=ast.Store() | ast.Del()):
-                yield node.value
-            case ast.Expr(value=ast.Call(func=ast.Attribute(value=owner))):
-                yield owner
 
 
 def variables(assigned: Sequence[str], copied: Sequence[str], id: str, *, keeps: bool) -> str | None:

@@ -21,8 +21,8 @@ from lakeshore.analysis.syntax import called_name
 from lakeshore.notebook.submit.callees import Callees
 from lakeshore.notebook.submit.hints import local_work
 
-Use = Literal["shown", "result", "run"]
-"""The cell shows or discards a value, ends with it so that the worker runs it, or may run it itself."""
+Use = Literal["shown", "run"]
+"""The cell shows or discards a value, or may run it."""
 _PRINTS: Final = frozenset({"debug", "display", "info", "pprint", "print", "warning"})
 _SHOWS: Final = _PRINTS | {"format", "len", "repr", "result_of", "str", "type"}
 """Functions that do not iterate over their arguments."""
@@ -79,12 +79,6 @@ class IdleCalls:
     def _uses(self, node: ast.AST, depth: int, followed: tuple[str, ...]) -> set[Use]:
         """Return the uses of a value that is `depth` containers deep in `node`."""
         match parent := self._parents[node]:
-            case (
-                ast.Expr()
-                | ast.Assign(targets=[ast.Name() | ast.Attribute() | ast.Subscript()])
-                | ast.AnnAssign()
-            ) if parent is self._last and depth == 0:
-                return {"result"}
             case ast.Expr() | ast.FormattedValue() | ast.BinOp(left=ast.Constant(), op=ast.Add() | ast.Mod()):
                 return {"shown"}
             case ast.Call(func=callee) if callee is not node and self._shows(parent):

@@ -9,11 +9,12 @@ import __future__
 
 import ast
 import builtins
+import importlib.util
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
-from types import CodeType, FunctionType
+from dataclasses import dataclass, replace
+from types import FunctionType
 from typing import Any, Literal, NamedTuple
 
 from IPython.core.error import UsageError
@@ -21,9 +22,10 @@ from IPython.core.error import UsageError
 from lakeshore.analysis.bytecode import globals_assigned
 from lakeshore.analysis.cell_names import magic_of
 from lakeshore.analysis.dynamic import may_use_undefined_names
+from lakeshore.analysis.imports import modules_named_by
 from lakeshore.analysis.known_syntax import is_all_known
 from lakeshore.analysis.name_flow import free_names, required_names
-from lakeshore.analysis.parsing import parse_cell
+from lakeshore.analysis.parsing import compile_tree, parse_cell
 from lakeshore.analysis.scopes import (
     DEFINITIONS,
     FUNCTIONS,
@@ -32,19 +34,17 @@ from lakeshore.analysis.scopes import (
     has_star_import,
     loads,
     own_nodes,
-    yields,
 )
 from lakeshore.analysis.syntax import last_name
 from lakeshore.analysis.tree_copies import copy_of
 from lakeshore.base.text import nearest, one_line, plural
 from lakeshore.notebook.submit.callees import Callee, Callees, is_function
-from lakeshore.notebook.submit.hints import assigned_names, local_work, may_change
+from lakeshore.notebook.submit.hints import assigned_names, local_work
 from lakeshore.notebook.submit.idle_calls import IdleCalls
-from lakeshore.notebook.submit.result_calls import with_results
+from lakeshore.notebook.submit.result_calls import needed_results
 from lakeshore.notebook.submit.source import Source
-from lakeshore.notebook.submit.whole_compiler import compile_module, with_value, with_watched
 
-Shape = Literal["call", "def", "cell", "ipython"]
+Shape = Literal["call", "def", "cell"]
 COLLECT = "__lakeshore_call__"
 _IPYTHON = frozenset({"display", "exit", "quit"})
 """Builtins that an IPython kernel adds."""
@@ -59,8 +59,8 @@ class Plan:
 
     Attributes
     ----------
-    shape : {"call", "def", "cell", "ipython"}
-        Whether the cell submits calls, one function, or itself as a whole, as Python or as IPython code.
+    shape : {"call", "def", "cell"}
+        Whether the cell submits calls, one function, or itself as a whole.
     name : str
         The job name: the function's name, or ``"cell-N"``.
     label : str
@@ -79,16 +79,10 @@ class Plan:
         structure of ids. For a whole cell, they only name its job.
     fn : str or None
         For shape "def": the name of the function.
-    code : CodeType or None
-        For shape "cell": the compiled cell, for `whole.make_function`.
-    statements : ast.Module or None
-        For shape "cell": the tree of that code, which gets save points under ``--resume``.
-    captures : mapping of str to int
-        For shape "cell": the notebook variables that are sent with the job, and the line that reads each.
-    results : mapping
-        For shape "cell": generated variables that stand for the results of other jobs.
-    assigned, copied : tuple of str
-        For a whole cell: the variables that it assigns, and the objects that it may modify in place.
+    results : tuple of str
+        For shape "cell": the ids that it passes to `result_of`.
+    assigned : tuple of str
+        For shape "cell": the variables that it assigns.
     hints : tuple of str
         The hints to print.
     """
@@ -102,12 +96,8 @@ class Plan:
     after: tuple[ast.stmt, ...] = ()
     targets: tuple[str, ...] = ()
     fn: str | None = None
-    code: CodeType | None = None
-    statements: ast.Module | None = None
-    captures: Mapping[str, int] = field(default_factory=dict)
-    results: Mapping[str, Any] = field(default_factory=dict)
+    results: tuple[str, ...] = ()
     assigned: tuple[str, ...] = ()
-    copied: tuple[str, ...] = ()
     hints: tuple[str, ...] = ()
 
 
@@ -145,7 +135,7 @@ def plan(
     submitted = set(ast.walk(source.tree.body[-1])) if calls else set()
     idle = [call for call in planner.idle if call not in submitted and planner.callees.is_lazy(call)]
     if idle:
-        return planner.as_earlier_call(idle, may_split=not whole and not yields(source.tree))
+        return planner.as_earlier_call(idle, may_split=not whole)
     if calls is not None:
         return calls
     is_def = isinstance(source.tree.body[-1], FUNCTIONS) and all(map(_is_definition, source.tree.body))
@@ -198,6 +188,9 @@ class _Planner:
                 callee = self.callees.of(node.func, shadowed)
                 if callee is not None:
                     calls.append(_JobCall(node, callee, shadowed))
+        if not calls and isinstance(value, ast.Call) and self.is_assigned_job(value, targets):
+            self.refuse_submitting(value)
+            calls.append(_JobCall(value, Callee(ast.unparse(value.func), False, may_stay=True), frozenset()))
         if len(calls) < len(elements):
             return None
         if any(call.callee.may_stay and self.has_users_call(call) for call in calls):
@@ -216,6 +209,22 @@ class _Planner:
         )
         self.source.check_used([call.node for call in calls])
         return plan
+
+    def is_assigned_job(self, call: ast.Call, targets: tuple[str, ...]) -> bool:
+        """Return whether the call of any callable is meant as the job, and not as the cell's last step."""
+        if not targets or not loads(call).isdisjoint(targets):  # `df = df.dropna()` must not lose `df`
+            return False
+        if not loads(call.func) <= {*self.namespace, *self.source.bound}:  # a built-in, or a mistake
+            return False
+        # All but the call itself would run in the kernel. `Trainer(cfg).fit()` only creates an object there.
+        parts = [call.func, *call.args, *(each.value for each in call.keywords)]
+        return not (
+            self.source.uses_ipython
+            or local_work([*self.body[:-1], *(ast.copy_location(ast.Expr(each), call) for each in parts)], "")
+            or any(not (last_name(each.func) or "")[:1].isupper() for each in _calls_below([call.func]))
+            or any(isinstance(each, ast.GeneratorExp) for each in parts)
+            or any(_is_missing(name) for stmt in self.body for name in modules_named_by(stmt))
+        )
 
     def as_earlier_call(self, idle: list[ast.Call], *, may_split: bool) -> Plan:
         """Plan the statement with all `idle` calls as the last one. Those after it run in the notebook."""
@@ -296,8 +305,8 @@ class _Planner:
             )
         return uncalled[0]
 
-    def as_cell(self) -> Plan:
-        for node in (n for n in ast.walk(self.source.tree) if isinstance(n, ast.Call)):
+    def refuse_submitting(self, tree: ast.AST) -> None:
+        for node in (n for n in ast.walk(tree) if isinstance(n, ast.Call)):
             match node.func:
                 case ast.Attribute(value=ast.Name(id=base), attr="submit" | "map" | "remote" as verb):
                     if self.callees.is_udf(base):
@@ -305,42 +314,35 @@ class _Planner:
                             f"line {node.lineno}: {base}.{verb}(...) submits a job by itself. Run this cell "
                             "without %%lakeshore submit"
                         )
+
+    def as_cell(self) -> Plan:
+        self.refuse_submitting(self.source.tree)
         n_lines = len(self.source.lines) - 1
         label = f"the whole cell, {n_lines} {plural(n_lines, 'line')}"
         targets = _targets_of(self.body[-1])
-        plan = self.make("cell", f"cell-{self.number}", label, ast.Module([], []), targets=targets)
-        assigned = assigned_names(self.source.bound)
-        if self.source.uses_ipython and not yields(self.source.tree) and "result_of(" not in self.source.text:
-            # This engine does not run the last value, so nothing is last.
-            body = [inner for stmt in self.body for inner in _untimed(stmt)]
-            untimed = self.with_body([*body, ast.Pass(lineno=0, col_offset=0)])
-            if call := next(filter(untimed.callees.is_lazy, untimed.idle), None):
-                raise _never_runs(call)
-            return replace(plan, shape="ipython", assigned=assigned)
-        self.source.check_portable(self.body, own=self.source.bound)
-        sent, results, unresolved = with_results(self.source, self.namespace)
-        free = free_names(sent.tree, flags=self.flags)
-        own = [name for name in free if name in self.namespace and not _is_exit(self.namespace[name])]
-        captures = {name: free[name] for name in (*own, *results) if name in free}
-        watched = with_watched(sent.tree, self.idle)
-        code = compile_module(watched, plan.filename, flags=self.flags)
-        return replace(
-            plan,
-            code=code,
-            statements=with_value(watched),
-            captures=captures,
-            results=results,
-            assigned=assigned,
-            copied=tuple(name for name in own if name not in assigned and may_change(self.namespace[name])),
-            hints=(*self.missing_names(own, code), *unresolved, *self.hints()),
+        timed = self.with_body([inner for stmt in self.body for inner in _untimed(stmt)])
+        if call := next(filter(timed.callees.is_lazy, timed.idle), None):
+            raise _never_runs(call)
+        # A magic may define any name.
+        missing = [] if self.source.uses_ipython else self.missing_names()
+        return self.make(
+            "cell",
+            f"cell-{self.number}",
+            label,
+            as_module(),
+            targets=targets,
+            results=tuple(needed_results(timed.source.tree, self.namespace)),
+            assigned=assigned_names(self.source.bound),
+            hints=(*missing, *self.hints()),
         )
 
-    def missing_names(self, captures: Iterable[str], code: CodeType) -> list[str]:
+    def missing_names(self) -> list[str]:
         """Reject an undefined name that the job will read, and return hints about those that it may read."""
+        code = compile_tree(self.source.tree, self.flags, f"<lakeshore cell {self.number}>")
         defined = {*self.namespace, *dir(builtins), *_IPYTHON}
         known = [name for name in self.namespace if not name.startswith("_")]
-        for name in captures:
-            value = self.namespace[name]
+        for name in loads(self.source.tree):
+            value = self.namespace.get(name)
             if isinstance(value, FunctionType):  # it may assign a `global`
                 defined |= globals_assigned(value.__code__)
         flags = self.flags
@@ -401,6 +403,12 @@ def _targets_of(statement: ast.stmt) -> tuple[str, ...]:
         case ast.AnnAssign(target=ast.Name(id=target), value=ast.expr()):
             return (target,)
     return ()
+
+
+def _is_missing(module: str) -> bool:
+    """Return whether the kernel lacks a module, which may be installed on the worker."""
+    top = module.partition(".")[0]
+    return bool(top) and top not in sys.modules and importlib.util.find_spec(top) is None
 
 
 def _never_runs(call: ast.Call) -> UsageError:
@@ -468,8 +476,3 @@ def _calls_below(nodes: Iterable[ast.AST]) -> Iterable[ast.Call]:
         if isinstance(node, ast.Call):
             yield node
         yield from _calls_below(ast.iter_child_nodes(node))
-
-
-def _is_exit(value: object) -> bool:
-    """Return whether this is IPython's `exit` or `quit`, which holds the shell. A worker uses Python's."""
-    return getattr(type(value), "__module__", "") == "IPython.core.autocall"

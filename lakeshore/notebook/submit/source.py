@@ -8,7 +8,7 @@ import __future__
 
 import ast
 import re
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -23,13 +23,12 @@ from lakeshore.analysis.scopes import (
     loads,
     yields,
 )
+from lakeshore.notebook.submit.hints import AS_FUNCTION
 
 FUTURES = sum({getattr(__future__, name).compiler_flag for name in __future__.all_feature_names})
 """The compiler flags of all `__future__` features."""
 
-_NOT_WORD = re.compile(r"\W")
 _SURROGATE = re.compile("[\ud800-\udfff]")
-_PLAIN_JOBS = "a submitted function, or in a cell that uses `yield` or `result_of`"
 _TIMERS = re.compile(r"%%?(time|timeit|prun|memit|mprun|lprun)\b")
 
 
@@ -46,7 +45,7 @@ class Source:
     bound : dict
         Maps each name to the nodes that bind it. See `bindings`.
     indivisible : bool
-        Whether the cell yields, or its last statement awaits. Such a cell can only be submitted as a whole.
+        Whether its last statement awaits. Such a cell can only be submitted as a whole.
     """
 
     lines: tuple[str, ...]
@@ -64,11 +63,6 @@ class Source:
         """Whether the cell contains a magic, ``!``, ``?`` or `get_ipython()`."""
         return any(map(_calls_ipython, ast.walk(self.tree)))
 
-    def as_function(self, name: str) -> tuple[str, ...]:
-        """Return the cell's lines formatted as a function, with the same line numbers."""
-        head = f"def {_NOT_WORD.sub('_', name)}():  # {self.lines[0]}"
-        return (head, *(f"    {line}" for line in self.lines[1:]))
-
     def check_used(self, nodes: Iterable[ast.AST]) -> None:
         """Apply `check_portable` to the functions and classes that `nodes` use, directly or indirectly."""
         parts = {s.name: s for s in self.tree.body if isinstance(s, DEFINITIONS)}
@@ -81,14 +75,11 @@ class Source:
                 names += sorted(loads(parts[name]))
         self.check_portable(used.values())
 
-    def check_portable(self, nodes: Iterable[ast.AST], own: Container[str] = ()) -> None:
-        """Reject code that cannot run on a worker: `global`, magics, ``!``, ``?`` and `get_ipython()`.
-
-        The names in `own` belong to the job and may be declared `global`.
-        """
+    def check_portable(self, nodes: Iterable[ast.AST]) -> None:
+        """Reject code that cannot run on a worker: `global`, magics, ``!``, ``?`` and `get_ipython()`."""
         for node in (inner for top in nodes for inner in ast.walk(top)):
             match node:
-                case ast.Global(names=names) if any(name not in own for name in names):
+                case ast.Global(names=names):
                     raise UsageError(
                         f"line {node.lineno}: `global {', '.join(names)}` does not work in a job, because a "
                         "job shares no variables with the notebook. Pass the value to the function as an "
@@ -144,7 +135,9 @@ def read(body: str, *, header: str, filename: str, transformer: Any, flags: int 
         raise UsageError(
             "the cell is empty, so there is nothing to submit. Write the code below %%lakeshore submit"
         )
-    indivisible = yields(tree) or awaits(as_module(tree.body[-1]))
+    if yields(tree):
+        raise UsageError(f"a cell cannot use `yield` outside a function. {AS_FUNCTION}")
+    indivisible = awaits(as_module(tree.body[-1]))
     return Source(tuple(lines), tree, bindings(tree), indivisible)
 
 
@@ -166,4 +159,4 @@ def _without_ipython(line: str) -> str:
         fix = "Use %%lakeshore run, or run this line in a separate cell"
     else:
         fix = "Run this line in a separate cell"
-    return f"`{line}` requires IPython, which is not available in {_PLAIN_JOBS}. {fix}"
+    return f"`{line}` requires IPython, which is not available in a submitted function. {fix}"

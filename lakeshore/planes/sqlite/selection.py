@@ -20,6 +20,7 @@ from lakeshore.planes.store.choice import offered
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.workers import Share
 from lakeshore.wire.envelope import stored_envelope
+from lakeshore.wire.origin import is_submitted_cell
 
 _END_BYTES: Final = 256 * 1024
 """How much of the end of a large envelope is searched for its options before the whole envelope is read."""
@@ -107,7 +108,7 @@ class Selector:
             options = dict(envelope.cfg)
         match options.get("origin"):
             case {"environment": str(environment)}:
-                return _Origin(environment, "process" in options)
+                return _Origin(environment, "process" in options and not is_submitted_cell(options))
         return _UNKNOWN
 
 

@@ -9,6 +9,7 @@ from lakeshore.errors import UnpackError
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.states import State
 from lakeshore.wire.envelope import Envelope
+from lakeshore.wire.origin import is_submitted_cell
 
 
 def superseded_jobs(tx: Transaction, ns: str, owner: str | None = None) -> list[str]:
@@ -52,6 +53,6 @@ def _envelope_of_cell(tx: Transaction, ns: str, id: str) -> Envelope | None:
         with contextlib.suppress(UnpackError):
             envelope = Envelope.from_bytes(row.envelope or b"", copy=False)
             match envelope.cfg:
-                case {"process": str(), "origin": dict()}:
+                case {"process": str(), "origin": dict()} if not is_submitted_cell(envelope.cfg):
                     return envelope
     return None

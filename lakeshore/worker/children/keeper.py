@@ -23,6 +23,7 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.holders import NOTICED_SECONDS, Holder
 from lakeshore.planes.schedules import NOTICE
 from lakeshore.planes.workers import has_died, is_traceable
+from lakeshore.wire.origin import has_own_process
 from lakeshore.worker.children import gpu_use
 
 if TYPE_CHECKING:
@@ -176,7 +177,8 @@ class Keeper:
 
     def make_room(self, envelope: Envelope) -> None:
         """Prepare for a job. Nothing tells whether a function needs the GPU, so every function gets it."""
-        if self._kept is None or "process" in envelope.cfg or envelope.fn.get("kind") == NOTICE:
+        is_run_cell = "process" in envelope.cfg and not has_own_process(envelope.cfg)
+        if self._kept is None or is_run_cell or envelope.fn.get("kind") == NOTICE:
             return
         with self._lock:
             kept = self._kept

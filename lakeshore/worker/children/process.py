@@ -38,8 +38,9 @@ messages. Two more pipes, and a thread of the child, tell the worker where the j
 
 - A call of ``%%lakeshore submit`` gets a new one from `lakeshore.worker.spares`, which has exited by the time
   that the job is completed. Only the values of `run.once` keep it, for the later calls that may use them.
+  A submitted whole cell gets a new one too.
 - The calls of the Python API share one.
-- So do the cells of a notebook. `lakeshore.worker.children.keeper` keeps it between them.
+- So do the ``run`` cells of a notebook. `lakeshore.worker.children.keeper` keeps it between them.
 - A job with ranks gets new children; see `lakeshore.worker.ranks`.
 
 The worker holds the claim, renews the lease, writes the journals and completes the job. A crash of the child
@@ -75,7 +76,7 @@ from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.planes.store_names import store_of
 from lakeshore.wire import Envelope, ranks
 from lakeshore.wire.job_config import JobConfig
-from lakeshore.wire.origin import is_submitted_call
+from lakeshore.wire.origin import has_own_process, is_submitted_call
 from lakeshore.wire.resumable import resumes
 from lakeshore.worker.children import gpu_use
 from lakeshore.worker.children.child_process import ChildProcess
@@ -194,7 +195,9 @@ class ChildRunner:
         self._takes_ahead = rules.remote is None and most_jobs is None and sys.platform == "linux"
         self._code: str | None = None
         self._registry = _described(rules.registry)
-        start = partial(spawn, concurrency, **({} if environment is None else {"environment": environment}))
+        start = self._start = partial(
+            spawn, concurrency, **({} if environment is None else {"environment": environment})
+        )
         # Whoever supplies `spawn` tells the programs of two children apart by their first environment.
         self._spares = Supply(
             lambda **how: self._spawn(start(**how)), rules, queue, may_fork=spawn is Spawned
@@ -247,6 +250,8 @@ class ChildRunner:
 
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job function in a child, and return its outcome."""
+        if has_own_process(envelope.cfg):
+            return self._run_submitted_cell(job, envelope.cfg)
         if "process" in envelope.cfg:
             return self._run_cell(job, envelope.cfg)
         if n_ranks := ranks.ranks_of(envelope.fn):
@@ -395,6 +400,23 @@ class ChildRunner:
         if not is_outdated:
             return outcome
         return in_new_process(job, lambda: self._run_cell(job, cfg))
+
+    def _run_submitted_cell(self, job: RunningJob, cfg: JobConfig) -> Outcome:
+        """Run a whole cell in a new process, and end that. Its GPU memory is then free."""
+        self._end_values()
+        hash_seed = str(cfg["hash_seed"]) if "hash_seed" in cfg else None
+        child = self._new_child(lambda: self._spawn(self._start(hash_seed=hash_seed)))
+        outcome = holdings = None
+        try:
+            child.send_jobs([job.claimed], follow=True)
+            outcome, holdings = self._converse(child, job, is_cell=True)
+            return outcome
+        finally:
+            if isinstance(outcome, Done):
+                child.close(leaves_programs=True)
+            else:
+                child.is_usable &= holdings is not None
+                child.end()
 
     def _cell_child(self, cfg: JobConfig) -> ChildProcess:
         """Return the kernel's kept process or a new one. The child of other jobs gives up its memory."""

@@ -27,7 +27,7 @@ def run_resuming(
     state: RunState, results: Results, fn: Any, args: list[Any], kwargs: dict[str, Any], **options: Any
 ) -> Any:
     """Act like `run_body` for a call with the option ``resume``. If it can take no snapshots, say why."""
-    obstacle = _obstacle_of(state)
+    obstacle = _obstacle_of(state, fn)
     if obstacle is None:
         call = hooks.resuming_call(state, results, fn, args, kwargs)
         return run_body(call, (), {}, yields=call.yields, **options)
@@ -38,7 +38,7 @@ def run_resuming(
     return run_body(fn, args, kwargs, **options)
 
 
-def _obstacle_of(state: RunState) -> str | None:
+def _obstacle_of(state: RunState, fn: object) -> str | None:
     if not state.rules.allow_pickled:
         return (
             "this job takes no snapshots, because they are pickles, which its worker does not load. Start "
@@ -49,6 +49,8 @@ def _obstacle_of(state: RunState) -> str | None:
             "this job takes no snapshots, because its worker runs on Windows, or has registered functions "
             "that cannot be sent to a child process"
         )
+    if "_lakeshore_statements" in getattr(fn, "__dict__", ()):  # see `lakeshore.notebook.whole`
+        return "a whole cell that an earlier release has submitted takes no snapshots. Submit it again"
     if "pooled" in state.envelope.fn:
         return "a call of an executor or of joblib takes no snapshots. Submit the function with q.submit"
     return None

@@ -124,7 +124,6 @@ call(lambda: type(saver).__name__)
         "%%lakeshore run\nx = 1",
         "%%lakeshore run gpu --background\nx = 1",
         "%%lakeshore run gpu --grid n=[1,2]\nx = n",
-        "%%lakeshore submit\n!echo 1",
         "%lakeshore submit empty.ipynb",
         "%%lakeshore submit --ranks 2\nint()",
         "%lakeshore connect gpubox",

@@ -91,6 +91,12 @@ def plan(body: str, **options: Any) -> planner.Plan:
         "import own_module\nown_module.train(1)",
         "%matplotlib inline\nx = !ls\ntrain(1)",
         "x = await load()\ntrain(x)",
+        "job = model.fit()",
+        "job = model.fit(len(grid))",
+        "job = Model().fit()",
+        "other = Model()\njob = other.fit(grid)",
+        "job = json.loads('1')",
+        "job = Model()",
     ],
 )
 def test_calls(last: str) -> None:
@@ -127,7 +133,16 @@ def test_calls(last: str) -> None:
         "for lr in grid:\n    train(lr)",
         "if True:\n    train(1)",
         "await train(1)",
-        "yield 1\ntrain(1)",
+        "model = model.fit()",
+        "total = sum(grid)",
+        "text = ''.join(str(lr) for lr in grid)",
+        "score = model.score(load())",
+        "score = model.copy().score()",
+        "scores = [model.score(lr) for lr in grid]",
+        "model.fit()\nscore = model.score()",
+        "for lr in grid: pass\nscore = model.score()",
+        "!true\nscore = model.score()",
+        "import not_a_module_here\nx = not_a_module_here.f()",
         "train(await load())",
         "from math import sqrt\nsqrt(2)",
         "from collections import OrderedDict\nOrderedDict()",
@@ -215,7 +230,6 @@ def test_nested_submittable_calls_are_rejected(body: str) -> None:
         "a = 1\ndef job():\n    {}\n    return 1",
         "def helper():\n\n    {}\ndef job(): return helper()",
         "b = 1\ndef train():\n    {}\n    return 1\ntrain()",
-        "c = 1\n\n{}\nyield c",
     ],
 )
 def test_code_that_needs_the_kernel_is_rejected_with_its_line(line: str, advice: str, frame: str) -> None:
@@ -226,7 +240,7 @@ def test_code_that_needs_the_kernel_is_rejected_with_its_line(line: str, advice:
 
 @pytest.mark.parametrize("magic", ["%%time", "%%timeit -n 3", "%%capture"])
 def test_a_second_cell_magic(magic: str) -> None:
-    assert plan(f"\n{magic}\ntrain(1)").shape == "ipython"
+    assert plan(f"\n{magic}\ntrain(1)").shape == "cell"
     with pytest.raises(UsageError, match=f"line 3: `{magic}"):
         plan(f"# first\n{magic}\ntrain(1)")
 
@@ -263,13 +277,6 @@ def test_empty(body: str) -> None:
         plan(body)
 
 
-def test_a_cell_may_have_globals_of_its_own() -> None:
-    body = "count = 0\ndef step():\n    global {}\n    count += 1\nfor _ in grid: step()"
-    assert plan(body.format("count")).shape == "cell"
-    with pytest.raises(UsageError, match="global count, other"):
-        plan(body.format("count, other"))
-
-
 def test_a_name_that_only_a_later_line_reads_is_a_hint() -> None:
     hint, *_ = plan("for i in grid:\n    def late(): return nope\n    late()").hints
     assert hint.startswith("line 3: 'nope'") and "not defined" in hint
@@ -288,20 +295,6 @@ def test_hints() -> None:
     assert "line 2" in hint
     assert "--fn job" in hint
     assert plan("1 + 1").hints == ()
-
-
-@pytest.mark.parametrize(
-    ("body", "names"),
-    [
-        ("model.fit()", ["model"]),
-        ("for x in range(3):\n    grid.append(x)\n    model.fit()\nprint(model.fit())", ["grid", "model"]),
-        ("model.fit()\nmodel", ["model"]),
-        ("model = Model()\nmodel.fit()", []),
-        ("json.update()", []),
-    ],
-)
-def test_an_object_that_the_job_changes_is_named(body: str, names: list[str]) -> None:
-    assert list(plan(body).copied) == names
 
 
 @pytest.mark.parametrize("verb", ["submit", "map", "remote"])
@@ -363,7 +356,7 @@ def test_an_undefined_name_is_rejected(body: str, name: str, line: int) -> None:
         "match grid:\n    case [a, *rest]: print(a)\nrest",
         "def set_it():\n    x = 1\nset_it()\nmodel.x",
         "(n := 3)\nn",
-        "class A:\n    y = 1\n    def m(self): return nope\nx = A()",
+        "class A:\n    y = 1\n    def m(self): return nope\nA()",
     ],
 )
 def test_a_name_that_may_be_there_is_not_rejected(body: str) -> None:
@@ -378,7 +371,7 @@ def test_a_missing_name_suggests_the_nearest() -> None:
 @pytest.mark.parametrize(
     ("body", "names"),
     [
-        ("res = model.fit()", ("res",)),
+        ("model = model.fit()", ("model",)),
         ("x = 1\nres = x + 1\nprint(x)\nres += 1", ("x", "res")),
         ("import os\ndef f(): pass\nfor n in grid:\n    a, _ = n, n\ndel model", ("n", "a")),
     ],

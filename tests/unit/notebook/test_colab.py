@@ -18,7 +18,7 @@ def colab(nb: Notebook, monkeypatch: pytest.MonkeyPatch) -> Notebook:
 
 
 def test_a_wait_draws_from_the_cell(colab: Notebook) -> None:
-    cell = colab.run("%%lakeshore submit gpu --wait 60 -r value\nfor n in range(3):\n    yield n\n'end'")
+    cell = colab.run("%%lakeshore submit gpu --wait 60 -r value\ndef f():\n    yield from range(3)")
     assert cell.error is None, cell.err
     assert "this cell draws" in cell.out
     assert "succeeded" in cell.out

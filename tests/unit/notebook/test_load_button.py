@@ -71,7 +71,7 @@ def polled(nb: Notebook, id: str, clock: Callable[[], float] = time.time) -> Job
         ("x = 1", "--cell", True),
         ("x = 1\n1 / 0", "--cell", True),
         ("x = 1", "--cell --keep none", False),
-        ("x = 1", "--cell --keep y", False),
+        ("x = 1\nif not x: y = 2", "--cell --keep y", False),
         ("print(1)", "--cell", False),
         ("x = (n for n in range(3))\nprint(1)", "--cell", False),
         ("def f():\n    return 1\nf()", "", False),
@@ -149,7 +149,7 @@ def test_a_click_loads_in_its_own_thread_and_names_what_is_missing(nb: Notebook)
     )
     nb.drain()
     report = Page(nb, id).click()
-    assert report.startswith(f"loaded `where` from job {id}\n`rows` is not available")
+    assert f"`where` from job {id}\n`rows` could not be returned" in report
     assert nb.names["where"] == threading.get_ident()
 
 

@@ -522,7 +522,7 @@ def test_worker_refusals(nb: Notebook, tmp_path: Any) -> None:
 
 
 def test_stream_shows_one_panel(nb: Notebook) -> None:
-    nb("%%lakeshore submit gpu -q\nyield 1\nyield 2")
+    nb("%%lakeshore submit gpu -q\ndef f():\n    yield 1\n    yield 2")
     nb.drain()
     cell = nb.run("p = %lakeshore stream _lakeshore\np")
     assert cell.error is None

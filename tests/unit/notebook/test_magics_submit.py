@@ -135,22 +135,11 @@ def test_a_whole_cell_is_sent_with_all_its_source(nb: Notebook) -> None:
     start = "import math\n\ndef f():\n    return 1\n"
     nb(f"{SUBMIT} -n all-of-it\n{start}\ntext = '''\nat the margin\n'''\nx = f() + 0\nx / 0")
     id = nb.names["_lakeshore"]
-    source = envelope(nb, id).fn["source"]
+    source = envelope(nb, id).cfg["origin"]["source"]
     assert all(word in source for word in (SUBMIT, "import math", "return 1", "at the margin", "x / 0"))
     nb.drain()
     shown = nb.run("%lakeshore result _lakeshore").out
     assert "line 11, in <module>\n    x / 0\n    ~~^~~\n" in shown
-
-
-def test_a_whole_cell_that_yields_or_awaits(nb: Notebook) -> None:
-    nb(f"{SUBMIT}\nimport asyncio\nfor i in range(3):\n    yield i\n'end'")
-    id = nb.names["_lakeshore"]
-    assert nb.result(id) == "end"
-    from lakeshore import SyncQueue
-
-    assert list(SyncQueue("gpu", dispatch=nb.plane).stream(id)) == [0, 1, 2]
-    nb(f"{SUBMIT}\nimport asyncio\nx = await asyncio.sleep(0, 'woke')\nx")
-    assert nb.result(nb.names["_lakeshore"]) == "woke"
 
 
 def test_a_result_that_cannot_be_packed_is_shown_and_kept(nb: Notebook) -> None:
@@ -163,20 +152,16 @@ def test_a_result_that_cannot_be_packed_is_shown_and_kept(nb: Notebook) -> None:
 @pytest.mark.parametrize(
     ("last", "result"),
     [
-        ("res = m.fit()", 42),
         ("res = other = m.fit()", 42),
-        ("first, *rest = m.fit(), 2, 3", [42, 2, 3]),
         ("m.kept = m.fit()", 42),
         ("res: int = m.fit()", 42),
-        ("n = 1\nn += m.fit()", 43),
-        ("yield 1\nres = m.fit()", 42),
         ("import asyncio\nres = await asyncio.sleep(0, m.fit())", 42),
         ("import threading\nres = threading.Lock()", None),
     ],
 )
 def test_a_last_assignment_is_the_result(nb: Notebook, last: str, result: Any) -> None:
     nb("class M:\n    def fit(self): return 42\nm = M(); res = 'mine'")
-    cell = nb.run(f"%%lakeshore submit gpu --text\n{last}")
+    cell = nb.run(f"%%lakeshore submit gpu --text --cell\n{last}")
     assert cell.error is None
     assert "variables do not change" in cell.out
     value = nb.result(nb.names["_lakeshore"])
@@ -310,7 +295,7 @@ def test_large_captures(nb: Notebook) -> None:
     shown = (cell.out + cell.err).replace("storing table [", "")  # a slow machine shows a progress bar
     assert "table" not in shown  # the data is stored only once, so no warning is needed
     said = nb.refused(f"{SUBMIT} --max-size 1M\nlen(table)")
-    assert "'table'" in said
+    assert "table (1.9 MiB)" in said
 
 
 def test_names_assigned_first_are_not_taken_along(nb: Notebook) -> None:

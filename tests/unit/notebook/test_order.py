@@ -62,7 +62,7 @@ def test_a_job_that_is_not_there_is_refused_before_the_cell_runs(nb: Notebook) -
         ("--cron '0 0 30 2 *'", "f()", r"'0 0 30 2 \*'"),
         ("--cron @daily --tz Mars/Base", "f()", "'Mars/Base'"),
         ("--cron @daily", "[f(), f()]", r"--cron.*\b2\b"),
-        ("--cron @daily", "x = 1\nx + 1", "--name nightly"),
+        ("--cron @daily", "x = 1\nx + 1", "--cron needs a call"),
     ],
 )
 def test_an_invalid_schedule_is_rejected(nb: Notebook, flags: str, body: str, says: str) -> None:
@@ -72,7 +72,7 @@ def test_an_invalid_schedule_is_rejected(nb: Notebook, flags: str, body: str, sa
 
 
 def test_a_cell_becomes_a_schedule(nb: Notebook) -> None:
-    text = '%%lakeshore submit gpu --cron "0 3 * * *" --tz Europe/Berlin --name nightly\nx = 1\nx + 1'
+    text = '%%lakeshore submit gpu --cron "0 3 * * *" --tz Europe/Berlin --name nightly\ndef f(): return 2'
     at_three = r"\d 03:00:00\+0[12]:00 \(in "  # by the schedule's clock, not by this machine's
     assert re.search(f"nightly.* gpu.*{at_three}", nb.run(text).out)
     nb(text)

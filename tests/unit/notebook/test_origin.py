@@ -67,7 +67,7 @@ def test_lists_and_show_have_the_notebook_and_the_cell(nb):
     assert "<b>" not in rows._repr_html_()
     record = nb("%lakeshore show cell-2")
     assert (record["notebook"], record["cell"]) == ("/home/ada/mnist.ipynb", cell)
-    assert record["options"] == {"name": "cell-2", "log": True}
+    assert record["options"] == {"name": "cell-2", "log": True, "logging": None}
     assert repr(record).count("print(y)") == 1
 
 

@@ -67,7 +67,7 @@ def test_a_sweep_is_one_row_and_changes_are_followed(nb, reader, flags, monkeypa
     nb("%%lakeshore submit gpu -q\nbad = f(0)")
     assert not any(each.can_load for each in jobs.read().submissions)
     nb.drain()
-    assert listed(jobs) == [("f(0)", "failed", 1), ("whole: y = 1", "succeeded", 1), ("f", "finished", 3)]
+    assert listed(jobs) == [("f(0)", "failed", 1), ("whole(y=1)", "succeeded", 1), ("f", "finished", 3)]
     assert [each.can_load for each in jobs.read().submissions] == [False, True, False]
     assert "ZeroDivisionError" in jobs.read().submissions[2].problem
     nb.plane.requeue(nb.names["bad"])
@@ -102,7 +102,7 @@ def test_a_cell_records_what_its_variables_are_but_not_its_strings(nb):
     variables = outputs_in(StoredFacts(nb.plane, nb.names["_lakeshore"]), folder="", prefix="").variables
     assert [(each.name, each.kind, bool(each.problem)) for each in variables] == [
         ("items", "list, 2 items", False),
-        ("lazy", "generator", True),
+        ("lazy", "", True),
         ("n", "3", False),
         ("secret", "str, 7 characters", False),
         ("g", "function", False),

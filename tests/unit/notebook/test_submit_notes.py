@@ -115,7 +115,6 @@ def test_a_loop_that_is_not_a_sweep_gets_no_advice(nb, loop):
 def test_the_proposed_size_is_enough(nb):
     nb("data = bytes(12 * 2**20)")
     text = nb.refused(f"{SUBMIT} --max-size 10M\nprint(len(data))")
-    assert "the cell" in text
     assert not re.search(r"cell-\d|function|'cell'", text)
     flag = re.search(r"--max-size \d+M", text)[0]
     for line in (f"{SUBMIT} {flag}", SUBMIT):  # there is no limit by default
@@ -140,12 +139,7 @@ def test_no_size_is_proposed_over_the_limit_of_a_job(nb, monkeypatch):
 def test_a_rejection_refers_to_the_cell(nb):
     nb("import threading\nlock = threading.Lock()")
     text = nb.refused(f"{SUBMIT}\nprint(lock)")
-    assert "'lock'" in text and "the cell" in text and "function" not in text
-
-
-@pytest.mark.parametrize("line", ["%time s = train(1)", "!ls", "x = !ls", "%matplotlib inline"])
-def test_magics_in_a_cell_that_yields_point_to_run(nb, line):
-    assert "%%lakeshore run" in nb.refused(f"{SUBMIT}\n{line}\nyield 1")
+    assert "`lock`" in text and "the cell" in text and "function" not in text
 
 
 @pytest.mark.parametrize(
@@ -166,32 +160,15 @@ def test_result_of_in_a_whole_cell_gives_the_result(nb, code):
     assert not [name for name in nb.names if name.startswith("__lakeshore")]
 
 
-def test_result_of_what_the_job_computes_gets_a_hint(nb):
+def test_result_of_what_the_job_computes_is_refused(nb):
     nb("from lakeshore import result_of\nids = []")
-    out = nb.run(f"{SUBMIT}\nfor id in ids:\n    result_of(id)").out
-    assert "line 3: result_of(id)" in out and "placeholder" in out
+    assert "line 3: result_of(id)" in nb.refused(f"{SUBMIT}\nfor id in ids:\n    result_of(id)")
 
 
 def test_an_id_as_an_argument_gets_a_hint(nb):
     nb(f"{SUBMIT}\nfinal = train(1)")
     out = nb.run(f"{SUBMIT}\ntrain(final)").out
     assert f"job id {nb.names['final']!r}" in out and "result_of(ID)" in out
-
-
-@pytest.mark.parametrize(
-    ("code", "is_named"),
-    [
-        ("def f():\n    scores['a'] = 1\nf()", True),
-        ("def f():\n    scores.clear()", True),
-        ("def f(table, n):\n    table['a'].size += n\n[f(scores, n) for n in (1, 2)]", True),
-        ("def f(scores):\n    scores.clear()\nf({})", False),
-        ("def f():\n    scores = {}\n    scores['a'] = 1\nf()", False),
-        ("def f():\n    return scores.get('a')\nf()", False),
-    ],
-)
-def test_an_object_that_a_function_changes_in_place_is_named(nb, code, is_named):
-    nb("scores = {}")
-    assert ("copy of `scores`" in nb.run(f"{SUBMIT}\n{code}").out) == is_named
 
 
 @pytest.fixture
@@ -206,17 +183,6 @@ def seeded(nb):
     random.setstate(state)
 
 
-@pytest.mark.slow
-def test_a_whole_cell_continues_from_the_notebooks_seed(seeded):
-    draw = "[random.random(), float(np.random.rand())]"
-    assert "seed" not in seeded.run(f"{SUBMIT} -o job\n{draw}").out
-    assert "same numbers" in seeded.run(f"{SUBMIT}\n{draw}").out
-    expected = seeded(draw)
-    before = random.getstate()
-    assert seeded.result(seeded.names["job"]) == expected
-    assert random.getstate() == before
-
-
-@pytest.mark.parametrize("code", ["[train(1), train(2)]", "yield random.random()"])
+@pytest.mark.parametrize("code", ["[train(1), train(2)]"])
 def test_jobs_that_the_seed_does_not_reach_get_a_hint(seeded, code):
     assert "seed for random and numpy.random" in seeded.run(f"{SUBMIT}\n{code}").out

@@ -10,11 +10,10 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import Any, Final, cast
 
 from lakeshore.analysis import bytecode, function_copies, modules
-from lakeshore.analysis.parsing import is_future_import
 from lakeshore.base.integrations import registry
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.cells.clients import kinds, lending, received
@@ -23,8 +22,6 @@ from lakeshore.cells.request import Cell, Snapshots
 from lakeshore.cells.resume.bodies import function_behind
 from lakeshore.cells.resume.calls.session import ADVANCE, ARGS, CODE, FUNCTION, KWARGS, CallSession
 from lakeshore.cells.resume.calls.stream import RESULT, YIELDED, Stream
-from lakeshore.cells.resume.calls.whole_cell import WholeCellSession, as_call
-from lakeshore.cells.resume.calls.whole_names import RUNNER, STATEMENTS
 from lakeshore.cells.resume.entries.wrapped import wrapping_of
 from lakeshore.cells.resume.files import backups
 from lakeshore.cells.resume.job_session import latest_snapshot
@@ -76,12 +73,7 @@ class ResumingCall:
         namespace = _namespace_for(function)
         try:
             with self._prepared(function):
-                if function is not None and STATEMENTS in vars(function):
-                    namespace = function.__globals__
-                    namespace[RUNNER] = functools.partial(self._run_cell, function)
-                    result = function()
-                else:
-                    result = self._run_call(function, namespace)
+                result = self._run_call(function, namespace)
         except Exception:  # the job may be requeued, and then continue from its snapshot
             environment.discard(job, may_be_requeued=True)
             raise
@@ -114,33 +106,12 @@ class ResumingCall:
         self._variables.clear()
         cell = self._cell(CODE, _FILE, namespace[FUNCTION], [*namespace[ARGS], *namespace[KWARGS].values()])
         obstacle = _obstacle_of(function, namespace[FUNCTION])
-        return self._run(CallSession, cell, ast.parse(CODE), 0, namespace, obstacle)
-
-    def _run_cell(self, function: FunctionType, code: CodeType, source: str) -> Any:
-        """Run the statements of a whole cell in place of its `code`, once its function has prepared that."""
-        whole, flags = vars(function)[STATEMENTS]
-        statements = [each for each in whole.body if not is_future_import(each)]
-        tree = as_call(ast.Module(statements or [ast.Pass(lineno=1, col_offset=0)], []))
-        strings = list(bytecode.string_literals(code))
-        cell = self._cell(ast.unparse(tree), code.co_filename, function, strings)
-        with _showing({code.co_filename: f"# {source}"}):  # its first line is the magic
-            return self._run(WholeCellSession, cell, tree, flags, function.__globals__)
-
-    def _run(
-        self,
-        kind: type[CallSession],
-        cell: Cell,
-        tree: ast.Module,
-        flags: int,
-        namespace: dict[str, Any],
-        obstacle: str | None = None,
-    ) -> Any:
         sink = self._state.sink
         earlier = latest_snapshot(cell, sink)
         stream = Stream(namespace, self._results, earlier)
         namespace[ADVANCE] = stream.advance
         reads = Reads(lambda uses: None, ())  # the result of a call is not reused, so it has no inputs
-        session = kind(cell, namespace, stream, sink, reads, earlier)
+        session = CallSession(cell, namespace, stream, sink, reads, earlier)
         with (
             accesses.watching(functools.partial(_note_setting, reads)),
             session.running(),
@@ -148,8 +119,8 @@ class ResumingCall:
         ):
             if obstacle is not None:
                 session.name_obstacle(obstacle)
-            tree = ast.fix_missing_locations(session.flow.transform(tree))
-            code = compile(tree, cell["file"], "exec", flags, dont_inherit=True)
+            tree = ast.fix_missing_locations(session.flow.transform(ast.parse(CODE)))
+            code = compile(tree, cell["file"], "exec", dont_inherit=True)
             try:
                 exec(code, namespace)  # noqa: S102 - the job's own code
             finally:  # the session belongs to the job's own process
@@ -243,7 +214,7 @@ def _showing(sources: Mapping[str, str]) -> Iterator[None]:
     linecache.cache.update(shown)
     try:
         yield
-    finally:  # a whole cell has put its own lines there for its traceback
+    finally:
         linecache.cache.update(
             {file: before[file] for file in before if linecache.cache.get(file) is shown[file]}
         )
