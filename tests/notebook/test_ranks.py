@@ -40,11 +40,10 @@ def test_a_call_of_the_notebook_runs_on_the_ranks_of_a_thread_worker(kernel):
     assert kernel.ok("'RANK' in os.environ") == "False"
 
 
-def test_grids_whole_cells_and_errors_on_the_automatic_worker(kernel):
+def test_grids_and_errors_on_the_automatic_worker(kernel):
     grid = "%%lakeshore submit --ranks 3 --fn train --grid lr=[1,2] -w -r values\npass"
     assert kernel.ok(grid, "values") == str([f"Config(lr={lr}) on 0 of 3" for lr in (1, 2)])
-    kernel.ok("%%lakeshore submit --ranks 2 -w -o job\nmine = Config(os.environ['RANK'])\nprint(mine)")
-    assert kernel.ok("SyncQueue('default').variables(job)['mine']") == "Config(lr='0')"
+    kernel.ok("%%lakeshore submit --ranks 2 -w -o job\ndef show(): print(Config(os.environ['RANK']))")
     assert "[rank 1] Config(lr='1')" in kernel.run("%lakeshore logs job").text
     seen = kernel.run("%%lakeshore submit --ranks 2 --retries 0 -w --text\ntrain(0.1, fails=True)")
     assert "KeyError: [rank 1] 'label'" in seen.text
@@ -58,7 +57,7 @@ def test_mistakes_get_one_sentence_and_store_nothing(kernel):
         "%%lakeshore submit --ranks 0\ntrain(1)": "--ranks must be a number of processes from 1 to 256",
         "%%lakeshore run --ranks 2\nx = 1": "use %%lakeshore submit --ranks N",
         "%%lakeshore run gpu --ranks=2\nx = 1": "use %%lakeshore submit --ranks N",
-        "%%lakeshore submit --ranks 2\n!ls": "--ranks does not work with a cell that contains a magic",
+        "%%lakeshore submit --ranks 2\n!ls": "--ranks needs a call",
         "%lakeshore submit whole.ipynb --ranks 2": "whole notebook, which cannot run on several ranks",
     }
     for cell, message in mistakes.items():
@@ -96,7 +95,6 @@ def test_a_rank_that_was_read_before_the_job_is_refused(kernel):
         "def f(): return Setup(), row\nf()": "Setup",
         "local = os.getenv('LOCAL_RANK')\ndef f(): return local\nf()": "local",
         "train(rank)": "rank",
-        "x = 1\nif is_main: print(x)": "is_main",
         "script.main()": "DDP",
         "def f(): return script.DDP\nf()": "DDP",
     }
@@ -107,7 +105,6 @@ def test_a_rank_that_was_read_before_the_job_is_refused(kernel):
         "def f():\n    import late as module\n    return module.SIZE, late.rank(), row, script.lr()\nf()": (
             "('2', '0', 1, 1)"
         ),
-        "rank = int(os.environ['RANK'])\nif True:\n    def f(): return rank\n    out = f()\nout": "0",
     }
     for cell, value in accepted.items():
         assert kernel.ok(f"%%lakeshore submit --ranks 2 -w -r value\n{cell}", "value") == value
@@ -148,8 +145,6 @@ def test_every_way_to_start_ranks_has_the_seeded_state(kernel):
     assert "has set no seed" in kernel.run(f"{SUBMIT}\nnumbers()").text
     cells = {
         "local": f"{SUBMIT}\n{SEED}def f(): draw('local')\nf()",
-        "whole": f"{SUBMIT} --cell\ndraw('whole')",
-        "yields": f"{SUBMIT} --cell\nyield 1\ndraw('yields')",
         "swept": f"{SUBMIT}\n[draw(name) for name in ('first', 'swept')]",
         "retried": f"{SUBMIT} --retries 1\ndraw('retried', 2)",
         "python": "q = SyncQueue('default')\nq.result(q.submit(thunk(draw, 'python').with_options(ranks=2)))",

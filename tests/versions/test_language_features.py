@@ -138,7 +138,7 @@ def test_lazy_imports_stay_lazy(kernel, notebook, folder):
     (folder / "prices.py").write_text("lazy import colorsys\ndef tax(): return 20")
     k = kernel()  # it must not reuse that job
     assert k.ok(imports, RUN + "tax = prices.tax()", "tax") == "20"
-    cell = f"{SUBMIT}lazy import wave\nyield prices.tax()\nwave.__name__"
+    cell = f"{SUBMIT}lazy import wave\nprices.tax()\nwave.__name__"
     assert k.ok(QUEUE, cell, "q.result(_lakeshore, timeout=60)") == "'wave'"
 
     nb = notebook()

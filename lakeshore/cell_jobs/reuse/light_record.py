@@ -76,8 +76,7 @@ class LightRecord:
     imports : dict
         The modules that the notebook has imported, in order, as keys.
     seeded : set of str
-        The global generators that were seeded, and those that the notebook's own code has seeded, as opposed
-        to a job on a thread.
+        The global generators that were seeded.
     set_by_imports : set of str
         The environment variables that modules have set. A worker gets them by importing those modules.
     is_in_statement : bool
