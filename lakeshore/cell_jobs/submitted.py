@@ -78,7 +78,7 @@ def submit_cell(
             if not (options.key or options.quiet):
                 say(filter(None, [duplicate_note(plane, options.queue, submitter.envelopes)]))
         (id,) = submitter.ids
-        changeable = background.changeable(cell.code, inputs)
+        changeable = background.changeable(cell.code, inputs) - {options.result, options.out}
     lines = [*plan.hints, _variables_hint(plan, cell, changeable, id, options)]
     if id == new_id:
         objects = inputs.table.objects
@@ -131,10 +131,9 @@ def _fingerprint(cell: Prepared, inputs: Inputs) -> JobConfig:
 def _variables_hint(
     plan: Plan, cell: Prepared, changeable: set[str], id: str, options: argparse.Namespace
 ) -> str | None:
-    """Return the hint about the cell's variables, excluding those that the magic itself assigns."""
-    of_magic = (options.result, options.out)
-    assigned = [name for name in plan.assigned if name not in of_magic]
-    copied = [name for name in cell.code.reads if name in changeable and name not in (*of_magic, *assigned)]
+    """Return the hint about the cell's variables."""
+    assigned = [name for name in plan.assigned if name in changeable]
+    copied = [name for name in cell.code.reads if name in changeable and name not in assigned]
     return hints.variables(assigned, copied, id, keeps=options.keep != ())
 
 

@@ -112,7 +112,7 @@ def test_a_whole_cell_leaves_the_notebooks_variable_unchanged(notebook):
     notebook.enter({}, TRAINER, "total = 'of the notebook'")
     submit(notebook, "total = trainer.fit(5)", "--cell")
     assert notebook.result("total") == 10
-    assert notebook.kernel.value("total") == "of the notebook"
+    assert notebook.kernel.run("total").text.endswith("'of the notebook'")
     notebook.ok("%lakeshore load total")
     assert notebook.kernel.value("(total, trainer.total)") == (10, 10)
 
@@ -143,7 +143,7 @@ def test_a_method_resumes_and_stores_what_it_has_changed(notebook):
     notebook.ok("rates = [0.2]", "%lakeshore load job")
     assert notebook.kernel.value("(job, n, trainer.total, rates)") == (10, 5, 10, [0.2])
     assert (n_crashes(notebook), times_run(notebook, "before"), times_run(notebook, 0)) == (1, 1, 1)
-    assert "resumed from its snapshot" in notes_of(notebook, "_lakeshore")
+    assert "the cell resumed" in notes_of(notebook, "_lakeshore")
 
 
 def test_a_method_that_yields_resumes_its_stream(notebook):

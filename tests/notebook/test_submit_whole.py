@@ -59,7 +59,7 @@ def test_each_submission_has_a_process_that_ends_and_other_random_numbers(kernel
             f"{SUBMIT} --wait -r value\nos.getpid(), random.random(), rng.random()", "seen.append(value)"
         )
     first, second = eval(kernel.ok("seen"))
-    assert all(one != other for one, other in zip(first, second, strict=True))
+    assert all(one != other for one, other in zip(first, second, strict=True)), (first, second)
     assert not any(psutil.pid_exists(pid) for pid, *_ in (first, second))
     assert (
         kernel.ok("seen[0][1:] == (random.Random(1).random(), np.random.default_rng(1).random())") == "True"

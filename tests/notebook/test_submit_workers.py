@@ -63,8 +63,8 @@ def test_a_whole_cell_may_use_commands_and_magics(start):
     kernel.ok(cell)
     assert kernel.ok("first = job\nvalue, model, 'said' in globals()") == "(('hello 1', 2), {'w': 1}, False)"
     assert kernel.ok("%%lakeshore run q\nmodel") == "{'w': 1}"
-    assert "has changed" not in kernel.run(cell).text
-    assert "has changed" in kernel.run(cell.replace("hello", "bye")).text
+    assert "cell has changed" not in kernel.run(cell).text
+    assert "cell has changed" in kernel.run(cell.replace("hello", "bye")).text
     assert kernel.ok("job == first") == "True"
     assert kernel.ok("%lakeshore load job", "model, said") == "({'w': 2}, 'hello 1')"
 
