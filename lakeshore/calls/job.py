@@ -27,6 +27,7 @@ from lakeshore.cells.call_settings import private_file, variables
 from lakeshore.cells.clients import kinds, lending, received, standard
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import MISSING, Table, without_collections
+from lakeshore.cells.set_up import record as set_up
 from lakeshore.cells.settings import early_settings, environment, process_settings
 from lakeshore.cells.settings.base import RECORDERS
 from lakeshore.errors import DispatchError, PickleRefused
@@ -158,6 +159,8 @@ class ParcelCall:
         settings = {label_of(name): value for name, value in values.items() if Kind.SETTING.includes(name)}
         for note in process_settings.write(settings):
             self._state.note(note)
+        for label in sorted(set_up.current.missing.keys() - set_up.current.omissions.keys()):
+            self._state.note(f"{label} could not be repeated in this job")
         is_scheduled = option["id"] != self._state.envelope.id
         if is_scheduled or option["number"]:
             numbers = (n for each in self._records if each.is_shared or is_scheduled for n in each.generators)

@@ -175,7 +175,7 @@ class _Calls:
         if is_far:
             check_far_clients(packer, set(filter(Kind.VARIABLE.includes, collector.firm)))
         transport.warn_of_undefined(collector.functions())
-        notes = refuse_losses(collector, collector.own, collector.code)
+        notes = refuse_losses(collector, collector.own, collector.code, is_call=True)
         notes += [
             *collector.notes,
             *unread.take_notes("notebook", "job"),

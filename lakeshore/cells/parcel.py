@@ -9,7 +9,6 @@ from __future__ import annotations
 import array
 import contextlib
 import functools
-import importlib
 import io
 import math
 import pickle
@@ -592,7 +591,7 @@ class _Loader(Unpickler):
         if isinstance(number, Loaded):
             return number.root
         if isinstance(number, str):
-            return importlib.import_module(number).nan
+            return rebuild.constant(number)
         number = self._renumbered.get(number, number)
         obj = self._table.objects[number]
         if obj is MISSING:

@@ -88,6 +88,12 @@ def module(name: str) -> ModuleType:
     return importlib.import_module(name)
 
 
+def constant(reference: str) -> Any:
+    """Return a library's marker for ``"module:name"``, or its ``nan`` for the name of a module."""
+    home, _, name = reference.partition(":")
+    return getattr(module(home), name or "nan")
+
+
 def module_global(home: str, name: str, kind: str) -> Any:
     """Return this process's instance of a library's singleton, such as ``rcParams``."""
     value = getattr(module(home), name, None)

@@ -19,6 +19,11 @@ TEXT_MARKERS: Final = Feature[Place]("functions")
 _OF_PYTHON: Final = (Place("argparse", ("SUPPRESS",)),)
 
 
+def places() -> list[Place]:
+    """Return the places of the markers of the loaded libraries."""
+    return [*_OF_PYTHON, *TEXT_MARKERS.active()]
+
+
 def found_in(pickler: pickle.Pickler, file: io.BytesIO) -> list[Place]:
     """Return the markers among the strings that a pickler has written to a file."""
     texts = {place: place.read() for place in (*_OF_PYTHON, *TEXT_MARKERS.active())}

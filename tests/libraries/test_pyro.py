@@ -67,8 +67,7 @@ def test_a_job_resumes_with_the_parameter_store(notebook, guide):
 def test_a_job_says_that_it_lacks_the_parameters_of_the_notebook(notebook):
     notebook.enter({}, MODEL, "def count(): return len(pyro.get_param_store())")
     notebook.ok("pyro.param('trained', torch.tensor(5.0))")
-    notebook.call("count()")
-    assert "use `save` and `load` of `pyro.get_param_store()`" in notebook.log()
+    assert "use `save` and `load` of `pyro.get_param_store()`" in notebook.submit("count()")
 
 
 def test_a_cell_says_that_its_parameters_stay_in_the_job(notebook):

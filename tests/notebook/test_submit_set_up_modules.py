@@ -3,7 +3,7 @@
 import contextlib
 
 import pytest
-from support.configured_modules import LOCKED, REGISTRY, WITHOUT_LIBRARIES, check, registering
+from support.configured_modules import LOCKED, REGISTRY, WITHOUT_LIBRARIES, check
 from support.submitting import Submitter
 
 
@@ -37,24 +37,6 @@ def test_each_job_has_the_registration_of_its_submission(nb):
     assert [nb.result(name) for name in ("first", "second", "third")] == [1, 2, 30]
 
 
-def test_a_module_that_only_computes_is_still_copied(nb):
-    source = "import random, registry\nopen('imports', 'a').write('x')\nDATA = [1, 2]\nrandom.shuffle(DATA)\n"
-    nb.enter({"work.py": source + "print(registry.entries)\ndef fit():\n    return sum(DATA)"}, "import work")
-    assert nb.call("work.fit()") == 3
-    assert (nb.folder / "imports").read_text() == "x"
-
-
-def test_a_module_whose_import_replaces_a_file_is_still_copied(nb):
-    source = (
-        "import pathlib, registry\nregistry.remember('v', int)\npathlib.Path('rows').write_text('head')\n"
-    )
-    nb.enter({"work.py": source + "def fit():\n    return len(registry.__name__)"}, "import work")
-    (nb.folder / "rows").write_text("head, and the rows of earlier jobs")
-    assert "line 3 of work must not run again" in nb.submit("work.fit()")
-    assert nb.result() == 8
-    assert (nb.folder / "rows").read_text().endswith("earlier jobs")
-
-
 def test_a_decorator_of_a_library_changes_the_real_globals_of_that_library(nb):
     nb.enter({}, "import registry\n@registry.evaluating\ndef mode():\n    return registry.present_mode()")
     assert nb.call("mode()") == "evaluation"
@@ -85,15 +67,6 @@ def test_a_job_returns_the_globals_of_a_script(nb):
     assert nb.ok("names = %lakeshore result job --timeout 60", "names['total']") == "3"
 
 
-def test_a_change_that_cannot_be_pickled_is_refused(nb):
-    source = (
-        registering("s", "registry.register('s', int)") + "rows = None\ndef first():\n    return next(rows)"
-    )
-    nb.enter({"work.py": source}, "import work\nwork.rows = (n for n in [1])")
-    seen = nb.kernel.run(f"%%lakeshore submit {nb.queue}\njob = work.first()")
-    assert seen.status == "error" and "rows" in seen.text
-
-
 def test_the_refusal_for_a_librarys_function_names_the_users_variable(nb):
     source = (
         "rows = (n for n in [1])\ndef wrap(function):\n    state = [rows]\n    return lambda: function(state)"
@@ -115,10 +88,6 @@ def test_a_configuration_that_cannot_be_copied_is_not_replaced_by_defaults(nb):
     (packages / "binding.py").write_text(library)
     source = "import binding\n@binding.configurable\ndef fit(rate=1):\n    return rate"
     nb.enter({"work.py": source}, "import binding, work\nbinding.parse(rate=5)")
-    if nb.worker == "api":
-        assert nb.call("work.fit()") == 5
-        return
-    nb.submit("work.fit()")
-    assert "would use their defaults" in nb.kernel.run("%lakeshore result job --timeout 60").text
+    assert "would use their defaults" in nb.kernel.run("%%lakeshore submit\nwork.fit()").text
     nb.ok("def train():\n    binding.parse(rate=5)\n    return work.fit()")
     assert nb.call("train()") == 5

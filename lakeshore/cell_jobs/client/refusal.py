@@ -9,12 +9,14 @@ from __future__ import annotations
 import functools
 import re
 import sqlite3
+import sys
 from collections.abc import Callable, Iterator
 from io import IOBase
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode
+from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.modules import is_users_definition
 from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.parts import attributes_of_class, instance_dict
@@ -27,6 +29,7 @@ from lakeshore.cells.clients import sqlite
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.module_state import lost_places
 from lakeshore.cells.pickling.picklers import can_pickle
+from lakeshore.cells.set_up import record
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
 from lakeshore.functions.project import unobserved
@@ -34,17 +37,21 @@ from lakeshore.functions.project.module_origins import Origin, Place
 from lakeshore.functions.project.module_places import ABSENT, is_data, survives_copying
 from lakeshore.wire.parcel_records import Kind
 
+_CONFIGURABLE: Final = re.compile(rb"^\s*@[\w.]*\bconfigur", re.MULTILINE)
 _STAND_IN: Final = re.compile(r"the (?:hook `|attribute `\w+\.(\w+)`)")
 
 
-def refuse_losses(collector: Collector, modules: Modules, code: Code) -> list[str]:
+def refuse_losses(collector: Collector, modules: Modules, code: Code, *, is_call: bool = False) -> list[str]:
     """Raise `CaptureError` for what is known to stay behind. Return notes on what the job may not need."""
     job = _Job(collector, modules, code)
-    losses = [*job.of_modules(), *job.of_models(), *job.of_pickles()]
+    losses = [*job.of_modules(), *job.of_models(), *job.of_pickles(), *job.of_configurations()]
     if losses:
         raise CaptureError(" ".join(dict.fromkeys(losses)))
     labels = (label for label in collector.packer.left_behind if not _STAND_IN.match(label))
-    return [left_behind_note(label, "notebook") for label in labels]
+    notes = [left_behind_note(label, "notebook") for label in labels]
+    omitted = job.omitted_set_up if is_call else ()  # a cell's job names it when a statement needs it
+    advice = "If the job depends on that, repeat it in the job's function"
+    return [*notes, *(f"{label} could not be copied. {advice}" for label in omitted)]
 
 
 class _Job:
@@ -97,6 +104,33 @@ class _Job:
                         "cannot be pickled. Make that change in the job's own code instead, after restoring "
                         "the value or restarting the kernel."
                     )
+
+    @functools.cached_property
+    def omitted_set_up(self) -> dict[str, str]:
+        """The statements that may have set up the job's libraries and are not repeated, with their packages."""
+        used = [name for probe in self._probes for name in probe.used]
+        used += [name for code in self._collector.codes for name in modules_imported(code)]
+        used += [name for origin in self._origins for name in origin.imports]
+        packages = set(map(registry.package_of, used)) - sys.stdlib_module_names - self._collector.modules
+        return {
+            label: omission.package
+            for label, omission in record.current.omissions.items()
+            if omission.package in packages and "seed" not in label.lower()
+            if label.rstrip("`").rpartition(".")[2] not in self._possible_names
+        }
+
+    def of_configurations(self) -> Iterator[str]:
+        """Yield the omitted set-up of an unknown library whose decorator supplies arguments."""
+        configured = (
+            each for each in self._origins if record.current.omissions and _CONFIGURABLE.search(each.source)
+        )
+        packages = {name for origin in configured for name in origin.imports}.difference(registry.packages())
+        for label, package in self.omitted_set_up.items() if packages else ():
+            if package in packages:
+                yield (
+                    f"The job cannot get {label}, so the functions that {package} configures would use their "
+                    "defaults. Repeat that set-up in the job's code."
+                )
 
     def of_models(self) -> Iterator[str]:
         """Yield the stand-ins that would raise an error in the middle of the job."""

@@ -58,7 +58,13 @@ from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, 
 from lakeshore.functions import built_modules, capture, deferred, named_types, windows
 from lakeshore.functions.pickler import Culprit, Pickler
 from lakeshore.functions.project import running
-from lakeshore.functions.project.module_origins import Place, is_as_imported, is_replacement, origin_of
+from lakeshore.functions.project.module_origins import (
+    Place,
+    is_as_imported,
+    is_replacement,
+    origin_of,
+    recorded_origins,
+)
 from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.uses import module_of
@@ -160,8 +166,11 @@ class VariablePickler(Pickler):
         kind = type(obj)
         if kind is float:  # a NaN is only ever found by its identity
             return None if obj == obj else _module_of_nan(obj)
-        if kind is int or obj is None or kind is bool or (kind is str and len(obj) < LONG_TEXT):
+        if kind is int or obj is None or kind is bool:
             return None
+        if kind is str and len(obj) < LONG_TEXT:
+            place = self.table.text_markers.get(obj)
+            return f"{place.module}:{place.steps[0]}" if place and place.read() is obj else None
         key = id(obj)
         number = self.table.numbers.get(key)
         if number is None:
@@ -462,6 +471,11 @@ class VariablePickler(Pickler):
         if kind is weakref.ref:
             return rebuild.weak, (obj(),)
         if kind in _LOCKS:
+            for origin in recorded_origins().values():  # as after ``from work import lock``
+                path = self.table.name_in(origin.owners[""], obj) if obj is self.root else None
+                if path and origin.imported(path) is obj:
+                    self.modules.add(origin.name)
+                    return imported_function, (origin.name, path)
             # A lock in a variable is for threads that stay in this process, unless all of them end with it.
             is_for_snapshot = self.table.reduce_live is not None and not self.table.is_for_save
             if (obj is self.root and not is_for_snapshot) or not _is_free(obj):

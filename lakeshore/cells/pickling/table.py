@@ -23,6 +23,8 @@ from lakeshore.base.start_up import collector_paused
 from lakeshore.cells import arrays
 from lakeshore.cells.opened import writers
 from lakeshore.cells.pickling import passes
+from lakeshore.functions import marker_texts
+from lakeshore.functions.markers import Place
 
 LONG_TEXT: Final = 64 * 1024
 """Strings and bytes of at least this length are numbered too, so that they are sent only once."""
@@ -177,6 +179,11 @@ class Table:
         self.bulks = [bulk for bulk in self.bulks if bulk.stop <= length]
         self.summaries = {}
         self.numbers = {key: number for key, number in self.numbers.items() if number < length}
+
+    @functools.cached_property
+    def text_markers(self) -> dict[object, Place]:
+        """The places of the strings that libraries compare with ``is``."""
+        return {place.read(): place for place in marker_texts.places()}
 
     def anchors(self) -> arrays.Anchors:
         """Return the numbered arrays that other arrays may be views of, with the devices' current data."""

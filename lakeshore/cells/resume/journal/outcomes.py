@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import importlib
 import io
 import weakref
 from typing import Any, NamedTuple
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.text import size
-from lakeshore.cells import arrays
+from lakeshore.cells import arrays, rebuild
 from lakeshore.cells.clients import credentials, kinds
 from lakeshore.cells.clients.search import DISTINCT_LENGTH
 from lakeshore.cells.pickling.picklers import VariablePickler
@@ -126,7 +125,7 @@ class _Loader(Unpickler):
 
     def persistent_load(self, reference: Any) -> Any:
         if isinstance(reference, str):
-            return importlib.import_module(reference).nan
+            return rebuild.constant(reference)
         if isinstance(reference, bytearray):
             return credentials.resolve(reference)
         if isinstance(reference, int):
