@@ -84,7 +84,7 @@ keeping_generators: Callable[[], AbstractContextManager[None]] = _lazy("cells.ge
 seeded_states: Callable[[], dict[str, Any]] = _lazy("cells.call_settings.rank_seeds", "seeded_states")
 starting_from: Callable[[dict[str, Any], bool], AbstractContextManager[None]]
 starting_from = _lazy("cells.call_settings.rank_seeds", "starting_from")
-as_variable: Callable[[object, Callable[[type], Any]], object] = _lazy("cells.call_values", "as_variable")
+as_variable: Callable[..., object] = _lazy("cells.call_values", "as_variable")
 
 # The clients of a call.
 client_sender: Callable[[Any, Iterable[Any]], Any] = _lazy("cells.clients.of_calls.sending", "ClientSender")

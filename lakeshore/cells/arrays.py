@@ -158,12 +158,15 @@ class Span:
         The address from which a change of device may have copied these bytes.
     movable : Movable or None
         The storage that the range is a part of, if it is the memory of a tensor on the CPU.
+    remake : callable or None
+        If only whole tensors use the range, copies its bytes into memory that their library can resize.
     """
 
     def __init__(self, low: int, high: int, owner: object, *, writable: bool) -> None:
         self.owner = owner
         self.former: int | None = None
         self.movable: Movable | None = None
+        self.remake: Callable[[Any], Any] | None = None
         self.__array_interface__ = {
             "version": 3,
             "shape": (high - low,),
@@ -274,6 +277,8 @@ def _anchor_of(group: list[_Extent]) -> Any:
     whole = Span(low, high, members, writable=writable)
     whole.former = next((span.former for span in spans if span.former is not None), None)
     whole.movable = next(filter(None, map(_movable_of, members)), None)
+    if len(spans) == len(members) and high - low < _COPIED_BYTES:
+        whole.remake = spans[0].remake
     return whole.array()
 
 
@@ -324,12 +329,17 @@ def reduce_array(array: Any, anchors: Anchors, bytes_of: Callable[[Any], Any] = 
     """Return how to pickle an array: as a view of its anchor, or with its bytes as a buffer."""
     anchor = anchors.around(array)
     writable = array.flags.writeable
+    remake = anchor.base.remake if anchor is not None and type(anchor.base) is Span else None
     if anchor is not None and anchor is not array:
+        if remake and type(array.base) is Span and array.nbytes == anchor.nbytes:
+            return operator.getitem, (anchor, ...)  # `make_view` would pin the memory
         offset = address_of(array) - address_of(anchor)
         return make_view, (anchor, offset, array.shape, array.strides, array.dtype, writable)
     original = original_of(array, anchors)
     if original is not None:  # a change of device alone sends no data
         return operator.methodcaller("copy"), (original,)
+    if remake:
+        return remake, (pickle.PickleBuffer(bytes_of(array)),)
     order = "F" if array.flags.fnc else "C"
     return make_array, (pickle.PickleBuffer(bytes_of(array)), array.shape, order, array.dtype, writable)
 

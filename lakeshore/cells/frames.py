@@ -36,6 +36,7 @@ from lakeshore.base.credentials import has_credential_form, is_possible_credenti
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.text import encodable
+from lakeshore.cells import arrays
 from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.descriptions import describe
 from lakeshore.cells.ending import variables_in
@@ -415,11 +416,13 @@ class _Recorder:
             return None
         if time.monotonic() > self._deadline:
             return self._summary(obj, "recording the frames took too long")
-        facts = facts_of(obj)
-        if facts.get("device", "cpu") != "cpu":  # a copy would report the wrong device
-            summary = self._summary(obj, f"it is on {facts['device']}")
-            summary["variable"] = None
-            return summary
+        device = facts_of(obj).get("device", "cpu")
+        if device != "cpu":
+            if not arrays.is_tensor(obj):  # its own pickle would need that device
+                return self._summary(obj, f"it is on {device}") | {"variable": None}
+            objection = examiner.objection_to(obj)
+            # The notebook's variable may be on another device.
+            return None if objection is None else self._summary(obj, objection) | {"variable": None}
         if id(obj) in self._names:
             return self._summary(obj, "the job did not return it")
         if self._namespace is None and issubclass(kind, (type, FunctionType)) and _may_be_copy(obj):

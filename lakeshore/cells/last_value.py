@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import inspect
 import sys
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
@@ -28,10 +27,10 @@ def as_result(value: Any) -> Any:
     except PackError as error:
         refusal = error
     if not refusal.too_large:
-        from lakeshore.functions.results import pickled, storable  # imported lazily, since few cells need it
+        from lakeshore.functions.results import pickled  # imported lazily, since few cells need it
 
         try:
-            kept = pickled(value, lambda: True)
+            kept = pickled(value, lambda: True, may_omit=True)
         except PackError as error:
             refusal = error
         else:
@@ -40,10 +39,6 @@ def as_result(value: Any) -> Any:
             if (sink := output.sink()) is not None:
                 rich_values.show_result(sink, value)
             return kept
-        with contextlib.suppress(Exception):  # the remainder may not load without the missing part
-            if type(rest := storable(value)) is not str:
-                sys.stderr.write(f"lakeshore: part of the cell's value was stored as text: {refusal}\n")
-                return rest
     run.display(value)
     sys.stderr.write(
         f"lakeshore: the cell's value was displayed but cannot be stored, so the result is None: {refusal}\n"

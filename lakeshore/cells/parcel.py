@@ -13,6 +13,7 @@ import io
 import math
 import pickle
 import pickletools
+import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -23,6 +24,7 @@ from typing import Any, Final, NamedTuple
 from blake3 import blake3
 
 from lakeshore import wire
+from lakeshore.analysis.modules import is_users_definition
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.search import DEFINITIONS
 from lakeshore.base.integrations import libraries, registry
@@ -583,7 +585,9 @@ class _Loader(Unpickler):
         self._table = table
 
     def _is_by_value(self, cls: type) -> bool:
-        return super()._is_by_value(cls) or id(cls) in self._table.numbers
+        # The hook of a base could put a stored copy in the place of the present class, in a registry.
+        is_protected = is_users_definition(cls) and rebuild.is_kept(sys.modules["__main__"])
+        return super()._is_by_value(cls) or id(cls) in self._table.numbers or is_protected
 
     def persistent_load(self, number: int | str | bytearray | Loaded) -> Any:
         if isinstance(number, bytearray):

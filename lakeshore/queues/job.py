@@ -23,7 +23,6 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane, Submission, check_tags, ids_of, invocation_of
 from lakeshore.queues.batch import Batch
 from lakeshore.wire.id_completion import complete_id
-from lakeshore.wire.owned import takes_buffers
 
 
 class Job:
@@ -292,7 +291,7 @@ def load(value: Any, plane: Plane, source: str, *, is_result: bool = False) -> A
         return value.joined()
     check: Callable[[], None] = functools.partial(_check_python, plane, invocation_of(source))
     try:
-        with Assigned(before_code, check), Assigned(takes_buffers, True):
+        with Assigned(before_code, check):
             return value.load(copy=False)
     except UnpackError:
         check()  # a class of another Python may also fail to load before its first function

@@ -7,12 +7,7 @@ map instead, so that all jobs of a sweep share one copy.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final
-
-takes_buffers: Final = ContextVar("lakeshore_takes_buffers", default=False)
-"""Whether the pickle that is being loaded may release each buffer once it has copied the buffer's bytes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ Packing considers only packages that are already imported. Unpacking imports the
 from __future__ import annotations
 
 import functools
+import gc
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -37,6 +38,10 @@ class LibraryCodecs(NamedTuple):
 
 CODECS: Final = Feature[LibraryCodecs]("codecs")
 """The codecs of each package."""
+LOSSES: Final = Feature[Callable[[list[Any]], bool]]("codecs")
+"""The functions that say whether a library's codec would lose state. See `loses_state`."""
+_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
 
 
 @dataclass(frozen=True)
@@ -130,6 +135,26 @@ def encoder(kind: type) -> _Encoder | None:
                 _encoders[kind] = codec
                 return codec
     return None
+
+
+def loses_state(value: object) -> bool:
+    """Return whether a codec that accepts a part of a value would lose something, such as its device.
+
+    The checks get all parts that are no built-in values, and each list or dict that occurs a second time.
+    """
+    checks = LOSSES.active()
+    parts: list[Any] = []
+    seen: set[int] = set()
+    left: list[Any] = [value] if checks else []
+    while left:
+        each = left.pop()
+        kind = type(each)
+        if kind in _CONTAINERS and id(each) not in seen:
+            seen.add(id(each))
+            left += [item for item in gc.get_referents(each) if type(item) not in _SCALARS]
+        elif kind is not tuple:
+            parts.append(each)
+    return any(check(parts) for check in checks)
 
 
 @functools.cache

@@ -1,6 +1,7 @@
 """``%%lakeshore submit --resume`` gives the result and the stream of a direct call, despite crashes."""
 
 import contextlib
+import importlib.util
 import re
 
 import pytest
@@ -242,10 +243,42 @@ def test_an_open_reader_sees_each_value_once_if_the_crash_precedes_the_first_sna
     notebook.enter({}, FUNCTIONS["generator"], "import random")
     notebook.ok("%env LAKESHORE_SNAPSHOT_EVERY=3600")
     try:
-        same_as_direct(notebook, "train(6)", flags="--retries 1")
+        notes = same_as_direct(notebook, "train(6)", flags="--retries 1")
     finally:
         notebook.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
     assert times_run(notebook, 0) == 2
+    assert "the job started again from its first line, because it had no snapshot" in notes
+
+
+def test_a_finished_job_names_the_obstacle_that_made_it_start_again(notebook):
+    source = (
+        "def train():\n    link = socket.socket()\n    for n in range(4): reached(n, 3)\n    link.close()"
+    )
+    notebook.enter({}, "import socket", source)
+    notes = same_as_direct(notebook, "train()", flags="--retries 1")
+    assert "started again from its first line, because it could not be saved" in notes and "socket" in notes
+
+
+@pytest.mark.skipif(importlib.util.find_spec("tensorboardX") is None, reason="tensorboardX is not installed")
+def test_a_writer_of_tensorboardx_logs_each_step_once(notebook):
+    notebook.enter(
+        {},
+        """
+import shutil, tensorboardX
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+def train():
+    writer = tensorboardX.SummaryWriter("runs")
+    for step in range(6):
+        writer.add_scalar("loss", 6 - step, step)
+        reached(step, 3)
+    writer.close()
+    return [event.step for event in EventAccumulator("runs").Reload().Scalars("loss")]
+""",
+    )
+    same_as_direct(
+        notebook, "train()", set_up="shutil.rmtree('runs', ignore_errors=True)", flags="--retries 1"
+    )
+    assert times_run(notebook, 0) == 1
 
 
 def test_output_curves_keys_and_files_continue(notebook):

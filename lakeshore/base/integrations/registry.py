@@ -28,7 +28,7 @@ _LIBRARIES: Final = (
     "boto3", "httpx", "openai", "requests", "sqlalchemy", "truststore", "networkx",
     "astropy", "bokeh", "cvxpy", "gymnasium", "pyscf", "rdkit", "shapely",
     "absl", "gin", "omegaconf", "pydantic", "wrapt",
-    "click", "fire", "hydra", "typer", "pyro",
+    "click", "fire", "hydra", "typer", "pyro", "triton",
 )  # fmt: skip
 _OTHER_PACKAGES: Final = {
     "Cython": "cython",
@@ -47,6 +47,7 @@ _OTHER_PACKAGES: Final = {
     "mpl_toolkits": "matplotlib",
     "pylab": "matplotlib",
     "pytorch_lightning": "lightning",
+    "tensorboardX": "tensorboard",
     "urllib3": "requests",
 }
 _BUILT_IN: Final = {name: name for name in _LIBRARIES} | _OTHER_PACKAGES

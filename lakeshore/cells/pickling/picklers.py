@@ -32,12 +32,14 @@ from lakeshore.analysis.modules import (
     MAIN_MODULES,
     find_own,
     is_global,
+    is_installed,
     is_own,
+    is_own_source,
     loaded_class,
     names_installed_module,
     namespace_of,
 )
-from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.primitives import ATOMS, SENTINEL
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.features import HEAP_TYPE
 from lakeshore.cells import arrays, rebuild, scripts
@@ -240,6 +242,10 @@ class VariablePickler(Pickler):
                 return rebuild.cell, ()
         if kind in weakref.ProxyTypes:  # before `isinstance`, which asks the target
             return rebuild.weak, (obj.__repr__.__self__, True)
+        if id(obj) in self.table.omitted:
+            return str, (f"<not stored: {kind.__qualname__}>",)
+        if self.table.copy_class is not None and (copied := self._reduce_copy(obj)) is not None:
+            return copied
         if isinstance(obj, type):
             return self._reduce_class(obj)
         if isinstance(obj, ModuleType):
@@ -251,7 +257,7 @@ class VariablePickler(Pickler):
             return self._reduce_array(obj)
         if (view := self._reduce_object_view(obj)) is not None:
             return view
-        if self.table.shares_files and arrays.is_mapped(obj):
+        if self.table.shares_files and self.table.copy_class is None and arrays.is_mapped(obj):
             self.files.add(str(obj.filename))
             return arrays.reduce_mapped(obj)
         if kind in _VIEWS:
@@ -264,6 +270,16 @@ class VariablePickler(Pickler):
         if known is not None and reduced is NotImplemented and not arrays.is_object_array(obj):
             known[id(obj)] = obj
         return reduced
+
+    def _reduce_copy(self, obj: Any) -> Any:
+        """Reduce the user's classes and modules in a job's value, and return None for anything else."""
+        assert self.table.copy_class is not None
+        if isinstance(obj, type):
+            return self.table.copy_class(obj, functools.partial(self._reduce_class, obj))
+        by_value = functools.partial(Pickler.reducer_override, self, obj)
+        if isinstance(obj, SENTINEL):
+            return self.table.copy_class(obj, by_value)
+        return by_value() if isinstance(obj, ModuleType) and not is_installed(obj) else None
 
     def _reduce_array(self, array: Any) -> Any:
         anchors = arrays.Anchors() if id(array) in self.table.unshared else self.anchors
@@ -311,6 +327,8 @@ class VariablePickler(Pickler):
     def _is_local(self, obj: Any) -> bool:
         """Record the user's module that defines a function or class, which is then pickled by name."""
         name = getattr(obj, "__module__", "")
+        if self.table.copy_class is not None:
+            return super()._is_local(obj) or is_own_source(sys.modules.get(name))
         if any(script.name == name for script in scripts.running) and name not in MAIN_MODULES:
             return True  # no other process can import a script
         if isinstance(name, str) and is_own(sys.modules.get(name)):
@@ -324,6 +342,8 @@ class VariablePickler(Pickler):
         return scripts.with_names(names)
 
     def _reduce_function(self, function: FunctionType) -> Any:
+        if self.table.copy_class is not None and self._is_local(function):
+            return self._dynamic_function_reduce(function)  # with a copy of the globals that it reads
         # After `functools.wraps`, a patch has the name that means the original in the other process.
         script = self._script_with(function.__globals__)
         is_notebooks = function.__globals__ is self.table.namespace or script is not None
@@ -369,7 +389,7 @@ class VariablePickler(Pickler):
     def _reduce_class(self, cls: type) -> Any:
         if self.table.reduce_class is not None and (of_job := self.table.reduce_class(cls)):
             return of_job
-        if running.is_named_copy(cls.__module__) and is_global(cls):
+        if self.table.copy_class is None and running.is_named_copy(cls.__module__) and is_global(cls):
             return NotImplemented  # a job makes cloudpickle copy them, for the processes that it starts
         if _is_renamed(cls):
             return rebuild.module_global, (cls.__module__, cls.__name__, type(cls).__name__)
@@ -451,7 +471,8 @@ class VariablePickler(Pickler):
             name = self.table.name_in(home, obj)
             if name and (self.table.is_for_call or not is_own(home)):
                 return rebuild.module_global, (home.__name__, name, kind.__name__)
-            if name and (reduced := self._reduce_editable_global(obj, home, name)) is not None:
+            is_named = name and self.table.copy_class is None  # a job's value changes no module
+            if is_named and name and (reduced := self._reduce_editable_global(obj, home, name)) is not None:
                 return reduced
         if kind.__name__ == "PyCapsule":  # `from numpy import *` gives one in NumPy 1
             for package in registry.imported():

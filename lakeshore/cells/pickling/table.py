@@ -93,6 +93,11 @@ class Table:
         For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
     reduce_class : callable or None
         For a submitted cell, returns the reduction of a class in one of the job's own modules, or None.
+    copy_class : callable or None
+        For a job's value, which takes the user's code along, returns the reduction of a class or a sentinel.
+        It receives that, and a function that returns the usual reduction.
+    omitted : dict
+        The objects that are pickled as a text, by `id`.
     refine : callable or None
         For a save or a snapshot, `Structures.refine`. Sets then keep their order too.
     """
@@ -113,6 +118,8 @@ class Table:
         self.slotted: dict[type, list[str]] = {}
         self.reduce_live: Callable[[object], Any] | None = None
         self.reduce_class: Callable[[type], Any] | None = None
+        self.copy_class: Callable[[Any, Callable[[], Any]], Any] | None = None
+        self.omitted: dict[int, object] = {}
         self.refine: Callable[[Any, Any, Any], Any] | None = None
         self.sliced: dict[int, Any] | None = None
         self.self_pickled: dict[int, object] | None = None

@@ -12,7 +12,6 @@ from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.outlines import has_imported_hook
 from lakeshore.functions.reference import is_installed_global
 from lakeshore.functions.registries import Entry, Registry, add_registry
-from lakeshore.wire.owned import takes_buffers
 
 
 class _Tensors(Layout):
@@ -55,15 +54,12 @@ def _from_array(array: Any, device: str, requires_grad: bool) -> Any:
 
 
 def make_tensor(memory: Any, dtype: Any, shape: tuple[int, ...], requires_grad: bool) -> Any:
-    """Return a tensor backed by `memory`, or by a copy that replaces `memory`."""
+    """Return a tensor backed by `memory`."""
     import torch
 
     if memoryview(memory).readonly:  # a trial load at submit time; torch would ignore the read-only flag
         memory = bytearray(memory)
     items = torch.frombuffer(memory, dtype=dtype)
-    if takes_buffers.get() and type(memory) is memoryview:
-        items = items.clone()
-        memory.release()  # or else the unpickler would keep all buffers until the whole value is loaded
     return items.view(shape).detach().requires_grad_(requires_grad)
 
 

@@ -42,6 +42,8 @@ def is_dense(tensor: Any) -> bool:
     kind = type(tensor)
     if kind is not torch.Tensor and kind.__reduce_ex__ is not torch.nn.Parameter.__reduce_ex__:
         return False
+    if "numpy" not in sys.modules:  # PyTorch imports it if it is installed
+        return False
     if kind.__torch_dispatch__ is not torch.Tensor.__torch_dispatch__:  # it may have no memory
         return False
     with _without_overrides():
@@ -148,9 +150,32 @@ def _memory_of(tensor: Any) -> Span | None:
     low = address_of(tensor)
     assert low is not None
     span = Span(low, low + (last + 1) * tensor.element_size(), owner, writable=True)
+    span.remake = make_memory
     if owner is tensor:
         span.movable = _Storage(storage, storage.data_ptr())
     return span
+
+
+def make_memory(content: Any) -> Any:
+    """Return an array of bytes in a new storage, which a tensor can resize, as a quantizer's does."""
+    torch = importlib.import_module("torch")
+    storage = torch.empty(memoryview(content).nbytes, dtype=torch.uint8, device="cpu").untyped_storage()
+    span = Span(storage.data_ptr(), storage.data_ptr() + storage.nbytes(), storage, writable=True)
+    span.movable = _Storage(storage, storage.data_ptr())
+    span.remake = make_memory
+    array = span.array()
+    memoryview(array)[:] = memoryview(content).cast("B")
+    return array
+
+
+def _cpu_storage_of(data: Any) -> Any:
+    """Return a storage that consists of the memory of an array of bytes."""
+    movable = getattr(getattr(data.base, "base", None), "movable", None)
+    if movable is not None:
+        if (movable.storage.data_ptr(), movable.storage.nbytes()) == (arrays.address_of(data), data.nbytes):
+            return movable.storage
+        movable.pin()
+    return sys.modules["torch"].from_numpy(data).untyped_storage()
 
 
 def _hooks_of(tensor: Any) -> dict[str, Any]:
@@ -183,7 +208,7 @@ def make_tensor(
         storage, offset = _storage_for(data, here, dtype.itemsize)
         tensor = cpu_copies.view_of(storage, dtype, offset, shape, strides)
     else:
-        tensor = cpu_copies.view_of(torch.from_numpy(data).untyped_storage(), dtype, 0, shape, strides)
+        tensor = cpu_copies.view_of(_cpu_storage_of(data), dtype, 0, shape, strides)
         if here != backends.CPU:
             tensor = tensor.to(here)
     records.put(tensor, devices)

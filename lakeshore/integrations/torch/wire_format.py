@@ -12,6 +12,7 @@ import ctypes
 import math
 import sys
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import Any
 
 import msgpack
@@ -70,6 +71,27 @@ def encode_tensor(value: torch.Tensor) -> bytes | Parts:
         head.append(plain_packb([list(dense.stride()), value.requires_grad, attributes]))
         dense = dense.as_strided([_span(dense.shape, dense.stride())], [1])
     return with_raw(plain_packb(head), memory_of(dense.contiguous()) if dense.numel() else b"")
+
+
+def loses_state(parts: list[Any]) -> bool:
+    """Return whether a value with these parts has a tensor that the codec would accept, but not restore."""
+    tensors = [part for part in parts if type(part) is torch.Tensor and is_dense(part)]
+    if not tensors:
+        return False
+    from lakeshore.integrations.torch.devices import records  # only a job with such a value needs it
+
+    for tensor in tensors:
+        hooks = tensor._backward_hooks or getattr(tensor, "_post_accumulate_grad_hooks", None)
+        if not tensor.is_cpu or hooks or (tensor.is_leaf and tensor.grad is not None):
+            return True
+        if records.known(tensor) not in (None, ("cpu",)) or len(_attributes(tensor)) < len(vars(tensor)):
+            return True
+    storages = [tensor.untyped_storage() for tensor in tensors]
+    arrays = [part for part in parts if hasattr(type(part), "__array_interface__") and hasattr(part, "base")]
+    extents = [(each.data_ptr(), each.nbytes()) for each in storages]
+    extents += [(each.__array_interface__["data"][0], each.nbytes) for each in arrays if each.ndim]
+    has_views = any(low + size > later for (low, size), (later, _) in pairwise(sorted(extents)))
+    return has_views or any(type(part) in (list, dict) for part in parts)
 
 
 def _attributes(value: torch.Tensor) -> dict[str, Any]:

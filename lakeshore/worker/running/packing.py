@@ -11,6 +11,7 @@ from lakeshore.base.patching import Assigned
 from lakeshore.errors import ClaimLost, DispatchError, PackError
 from lakeshore.functions.completions import left_parts, report_left
 from lakeshore.wire.content import Split
+from lakeshore.wire.registry import loses_state
 from lakeshore.wire.versions import is_for_legacy_client
 from lakeshore.worker import display
 from lakeshore.worker.running.state import RunState
@@ -30,38 +31,56 @@ class Packer:
         self.is_shrinking = False  # whether the small parts of a value that is too large are being stored
         self.has_pickled = False  # whether the latest value needed a pickle
 
-    def pack(self, pack: Callable[..., T], value: Any, *args: Any) -> T:
-        """Pack a result or a yielded value, and store its large parts."""
+    def pack(self, pack: Callable[..., T], value: Any, *args: Any, is_result: bool = False) -> T:
+        """Pack a result or a yielded value, and store its large parts.
+
+        A yielded tensor keeps the wire format, so that whoever follows a loss needs no GPU. So does a result
+        whose reader would not load a pickle by itself.
+        """
+        envelope = self._state.envelope
         split = Split(self.splits)
-        with Assigned(is_for_legacy_client, self._state.envelope.accepts == 1):
-            packed = self.pack_into(split, pack, value, *args)
+        with Assigned(is_for_legacy_client, envelope.accepts == 1):
+            is_exact = is_result and self._state.rules.trusted and envelope.accepts > 1
+            may_omit = not (is_result and "pooled" in envelope.fn)  # a pool raises, too
+            packed = self.pack_into(split, pack, value, *args, is_exact=is_exact, may_omit=may_omit)
         if split.parts:
             self.put(split)
         return packed
 
-    def pack_into(self, split: Split, pack: Callable[..., T], value: Any, *args: Any) -> T:
-        """Call `pack` with the value, or with its pickle if the wire format cannot represent it exactly."""
+    def pack_into(
+        self, split: Split, pack: Callable[..., T], value: Any, *args: Any, is_exact: bool, may_omit: bool
+    ) -> T:
+        """Call `pack` with the value, or with its pickle if the wire format cannot represent it.
+
+        Parameters
+        ----------
+        is_exact : bool
+            Whether the device, the views, the gradient or the hooks of a tensor are worth a pickle.
+        may_omit : bool
+            Whether a text may replace a part that cannot be pickled.
+        """
         limit = self._state.rules.max_payload
-        self.has_pickled = False
+        self.has_pickled = is_exact and self._state.rules.allow_pickled and loses_state(value)
         try:
-            try:
-                return pack(value, *args, limit=limit, split=split)
-            except PackError as exc:
-                if not self._takes_pickle(exc):
-                    raise
-            split.take()
-            self.has_pickled = True
-            return pack(self._pickled(value), *args, limit=limit, split=split)
+            if not self.has_pickled:
+                try:
+                    return pack(value, *args, limit=limit, split=split)
+                except PackError as exc:
+                    if exc.too_large or not self._state.rules.allow_pickled:
+                        raise
+                split.take()
+                self.has_pickled = True
+            return pack(self._pickled(value, may_omit=may_omit), *args, limit=limit, split=split)
         except PackError as exc:
             raise self._refused_value(exc, value) from None
 
-    def _pickled(self, value: Any) -> Any:
+    def _pickled(self, value: Any, *, may_omit: bool) -> Any:
         """Pickle a value, and name each part that it lacks once in the job's log."""
         from lakeshore.functions.results import pickled  # few jobs need it, and it loads cloudpickle
 
         parts: set[str] = set()
         with Assigned(left_parts, parts):
-            result = pickled(value, self.splits)
+            result = pickled(value, self.splits, may_omit=may_omit)
         report_left(parts - self._named_parts)
         self._named_parts |= parts
         return result
@@ -81,23 +100,6 @@ class Packer:
             if not isinstance(exc, (ClaimLost, StorageError)):  # a retry would produce the same value
                 self._state.refused = exc
             raise
-
-    def serializable_part(self, value: Any, error: PackError) -> Any:
-        """Return `value` without its unserializable parts, or raise `error` if nothing is left."""
-        if not self._takes_pickle(error):
-            raise error
-        from lakeshore.functions.results import storable
-
-        try:
-            rest = storable(value)
-        except Exception:  # noqa: BLE001 - the user's classes may not load without the part that is missing
-            raise error from None
-        if type(rest) is str:
-            raise error
-        return rest
-
-    def _takes_pickle(self, exc: PackError) -> bool:
-        return self._state.rules.allow_pickled and not exc.too_large
 
     def _refused_value(self, exc: PackError, value: Any) -> PackError:
         """Display an unserializable value in the log, and return an error that prevents a pointless retry."""

@@ -73,15 +73,7 @@ class Results:
         if frame is not None:
             self._packer.has_pickled = False
             return [frame]
-        try:
-            return self._packer.pack(wire.value_frames, value, self.frames)
-        except PackError as exc:
-            frames = self._packer.pack(
-                wire.value_frames, self._packer.serializable_part(value, exc), self.frames
-            )
-            self._state.refused = None
-            print(f"lakeshore: part of a yielded value was stored as text: {exc}", file=sys.stderr)  # noqa: T201 - output for the user
-            return frames
+        return self._packer.pack(wire.value_frames, value, self.frames)
 
     def manifest(self, yields: Yields) -> Any:
         """Return the result of a generator that returned None: the keys yielded by all of its attempts."""
@@ -134,24 +126,15 @@ class Results:
         return is_exact and (limit is None or limit >= _NUMBER_BYTES)
 
     def _packed_result(self, value: Any) -> bytes:
-        """Serialize the result. If only a part of it is serializable, save that part in the job's stream."""
-        try:
-            if type(value) is Document:
-                return self._store_document(value)
-            packed = self._packer.pack(wire.pack_apart, value)
-            if len(packed) <= RESULT_BYTES:
-                return b"".join(packed.whole())
-            from lakeshore.functions.results import described
-            from lakeshore.metrics.numbers import numbers_in
+        if type(value) is Document:
+            return self._store_document(value)
+        packed = self._packer.pack(wire.pack_apart, value, is_result=True)
+        if len(packed) <= RESULT_BYTES:
+            return b"".join(packed.whole())
+        from lakeshore.functions.results import described
+        from lakeshore.metrics.numbers import numbers_in
 
-            return self._store(packed, *described(value), numbers_in(value))
-        except PackError as exc:
-            error = exc
-        self.emit(self._packer.serializable_part(value, error))
-        self._state.refused = PackError(
-            f"{error}. The rest of the result was saved as the last value of the job's stream"
-        )
-        raise self._state.refused
+        return self._store(packed, *described(value), numbers_in(value))
 
     def _store_document(self, document: Document) -> bytes:
         if not self._packer.splits():

@@ -81,7 +81,8 @@ class Checkpointer:
         self._state.sink.has_own_checkpoints = True
         self._uploads.publish(current(), value, keys)
         split = Split(self._packer.splits)
-        packed, names = self._packer.pack_into(split, wire.pack_apart, value), tuple(split.parts)
+        packed = self._packer.pack_into(split, wire.pack_apart, value, is_exact=True, may_omit=False)
+        names = tuple(split.parts)
         is_last = self._state.cancel.is_draining()
         with self._saving, self._state.claim:
             self._has_saved = True

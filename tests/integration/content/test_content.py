@@ -304,15 +304,16 @@ def test_the_array_of_a_checkpoint_can_be_resized_in_place(site):
 
 
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
-def test_the_large_tensors_of_a_result_can_be_resized_in_place(site):
+def test_the_tensors_of_a_result_can_be_resized_in_place(site):
     torch = pytest.importorskip("torch")
     tensor = torch.arange(400_000.0)
-    values = [tensor, tensor.reshape(400, 1000).T, tensor.repeat(3) > 5]
-    plain = site.q.submit(thunk(lambda: values))
-    pickled = site.q.submit(thunk(lambda: OrderedDict(enumerate([*values, tensor[:1000].clone()]))))
+    large = [tensor, tensor.reshape(400, 1000).T.clone(), tensor.repeat(3) > 5]
+    small = [tensor[:1000].clone(), tensor[:1000] > 5]
+    plain = site.q.submit(thunk(lambda: large))
+    pickled = site.q.submit(thunk(lambda: OrderedDict(enumerate(small))))
     site.work(2)
-    for tensors in site.q.result(plain), site.q.result(pickled).values():
-        for got, expected in zip(tensors, [*values, tensor[:1000]], strict=False):
+    for tensors, values in (site.q.result(plain), large), (site.q.result(pickled).values(), small):
+        for got, expected in zip(tensors, values, strict=True):
             assert torch.equal(got, expected)
             assert got.resize_(2_000_000).numel() == 2_000_000
 

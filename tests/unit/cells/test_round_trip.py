@@ -330,14 +330,21 @@ def test_a_parameter_that_is_not_dense_keeps_its_class(base, data):
 def test_a_tensor_that_is_larger_than_its_storage_is_not_read():
     torch = pytest.importorskip("torch")
     trip = Trip(
-        "import contextlib, torch; t = torch.ones(2)",
+        "import contextlib, torch; t = torch.ones(300_000)",
         "with contextlib.suppress(RuntimeError): t.resize_(20_000_000)\nother = 1",
     )
-    assert (trip.names["t"].tolist(), trip.names["other"]) == ([1, 1], 1)
+    assert (trip.names["t"].shape, trip.names["other"]) == ((300_000,), 1)
     freed = torch.ones(2)
     freed.untyped_storage().resize_(0)
     digest = digest_of(freed, {})
     assert digest is None
+
+
+@pytest.mark.slow
+def test_a_job_can_resize_a_small_tensor_as_a_quantizer_does():
+    pytest.importorskip("torch")
+    trip = Trip("import torch; t = torch.ones(2); alias = t.detach()", "t.resize_(3).fill_(2)")
+    assert (trip.names["t"].tolist(), trip.names["alias"].tolist()) == ([2, 2, 2], [2, 2])
 
 
 def test_a_fitted_pipeline_updates_its_steps():

@@ -1,5 +1,6 @@
 """Results and yields that have no exact form on the wire come back all the same."""
 
+import re
 import sqlite3
 import threading
 import weakref
@@ -70,25 +71,47 @@ def test_a_yield_comes_back_as_a_result_does(q, drain, isolation):
 @pytest.mark.parametrize(
     ("make", "path"),
     [
-        (lambda: {"score": 0.9, "lock": held_lock()}, r"\['lock'\].* lock"),
-        (lambda: [Model([1]), {"parts": (1, Unpicklable())}], r"\[1\]\['parts'\]\[1\].*Unpicklable"),
-        (lambda: Model([2, held_lock()]), r"\.weights\[1\].* lock"),
+        (lambda: {"score": 0.9, "lock": held_lock()}, r"lock at `value\['lock'\]`"),
+        (lambda: [Model([1]), {"parts": (1, Unpicklable())}], r"Unpicklable at .*\['parts'\]\[1\]"),
+        (lambda: Model([2, held_lock()]), r"lock at `value\.weights\[1\]`"),
     ],
     ids=["lock", "nested", "within an object"],
 )
-def test_of_a_result_that_cannot_be_stored_the_rest_is_kept(q, drain, isolation, make, path):
+def test_a_part_that_cannot_be_stored_is_named_and_fails_no_job(q, drain, isolation, make, path):
     job = q.submit(thunk(make))
-    assert drain(retries=3, isolation=isolation) == 1
-    with pytest.raises(InvocationFailed, match=path) as caught:
-        q.result(job)
-    assert caught.value.type == "PackError"
-    assert "stream" in caught.value.message
-    rest = next(q.stream(job))
+    drain(isolation=isolation)
+    with pytest.warns(UserWarning, match=path):
+        rest = q.result(job)
     assert rest in (
         {"score": 0.9, "lock": "<not stored: lock>"},
         [Model([1]), {"parts": (1, "<not stored: Unpicklable>")}],
         Model([2, "<not stored: lock>"]),
     )
+    assert re.search(path, "".join(item.get("text", "") for item in q.logs(job)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "job",
+    [held_lock, lambda: Model(held_lock()), lambda: run.checkpoint({"step": 1, "lock": held_lock()})],
+    ids=["result", "only attribute", "checkpoint"],
+)
+def test_an_empty_result_or_an_incomplete_checkpoint_fails_once(q, drain, job):
+    id = q.submit(thunk(job))
+    assert drain(retries=3) == 1
+    with pytest.raises(InvocationFailed, match="PackError: .*lock"):
+        q.result(id)
+
+
+@pytest.mark.slow
+def test_a_memory_map_is_stored_with_its_data(q, drain, tmp_path):
+    numpy = pytest.importorskip("numpy")
+    path = tmp_path / "weights.npy"
+    numpy.save(path, [1, 2])
+    id = q.submit(thunk(lambda: Model(numpy.load(path, mmap_mode="r"))))
+    drain()
+    path.unlink()
+    assert q.result(id).weights.tolist() == [1, 2]
 
 
 @pytest.mark.slow
@@ -177,7 +200,8 @@ def test_a_yield_with_a_part_that_cannot_be_stored_ends_no_job(q, drain, isolati
     job = q.submit(thunk(epochs))
     drain(isolation=isolation)
     assert q.result(job) == "trained"
-    assert list(q.stream(job)) == [{"epoch": 1, "model": Model(["<not stored: lock>", 0.5])}]
+    with pytest.warns(UserWarning, match="lock"):
+        assert list(q.stream(job)) == [{"epoch": 1, "model": Model(["<not stored: lock>", 0.5])}]
     assert any("['model'].weights[0]" in item.get("text", "") for item in q.logs(job))
 
 

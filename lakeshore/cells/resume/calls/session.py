@@ -84,8 +84,8 @@ class CallSession(JobSession):
         super()._send_report(reworded)
 
     def _has_lost_an_attempt(self) -> bool:
-        """Return False, since the log says why a call starts again, which it also does after an exception."""
-        return False
+        """Return False after an exception or a requeue, which make a call forget its earlier attempts."""
+        return super()._has_lost_an_attempt() and bool(self.sink.remembered())
 
     def _read_sources(self) -> Sources:
         """Store no sources. The job has those that it was submitted with."""
