@@ -46,10 +46,9 @@ class _Packer(Packer):
     """Packs one value, without the objects that are `omitted`."""
 
     def __init__(self, copy_class: Callable[[Any, Callable[[], Any]], Any], omitted: dict[int, Any]) -> None:
-        self.table = Table({})
+        super().__init__(Table({}), NoHash)
         self.table.copy_class = copy_class
         self.table.omitted = omitted
-        super().__init__(self.table, NoHash)
 
     def _keys(self, clients: list[Any]) -> Mapping[str, str | None]:
         return {}  # as in any other result, a text stays even if it looks like a key

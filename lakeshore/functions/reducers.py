@@ -18,9 +18,11 @@ from lakeshore.functions.reference import by_reference
 
 
 def _lru_cache(cached: Any) -> Any:
+    return copy_of_cache(cached) if by_reference(cached) is None else cached.__qualname__
+
+
+def copy_of_cache(cached: Any) -> Any:
     """Reduce a caching wrapper to its function and settings, without the cached results."""
-    if by_reference(cached) is not None:
-        return cached.__qualname__
     inner = cached.__wrapped__
     options = cached.cache_parameters()
     arguments = (inner, options["maxsize"], options["typed"], functools._CacheInfo)

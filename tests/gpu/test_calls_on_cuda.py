@@ -2,7 +2,7 @@
 
 import pytest
 from support.cuda_cells import LIGHTNING, LORA, MODEL, TRAINED, TRITON, outcome
-from support.cuda_lab import IS_REAL, LOSES_ITS_DEVICE, WORKERS, limit, real
+from support.cuda_lab import IS_REAL, WORKERS, real
 
 CASES = {
     "tensor_argument": ([MODEL, "def where(X):\n    return X.device.type"], "where(X)", "out"),
@@ -153,13 +153,7 @@ def descend(params):
         "out['w'].sum().item(), out['w'].device.platform",
     ),
 }
-MARKS = {
-    "tensor_argument": [LOSES_ITS_DEVICE],
-    "tensor_result": [LOSES_ITS_DEVICE],
-    "views": [limit("each view in a call gets a storage of its own", also_on_cpu=True)],
-    "triton": [real, limit("a Triton kernel from a cell cannot be submitted")],
-    "cuda_graph": [real],
-}
+MARKS = {"triton": [real], "cuda_graph": [real]}
 
 
 @pytest.mark.parametrize("worker", WORKERS)
@@ -181,7 +175,6 @@ def test_call(lab, case, worker):
     assert ours == plain
 
 
-@LOSES_ITS_DEVICE
 @pytest.mark.parametrize("worker", ["thread", "automatic"])
 def test_a_checkpoint_keeps_the_device(lab, worker):
     notebook = lab.open(worker)

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from support.cuda_lab import limit, real
+from support.cuda_lab import real
 
 JOBS = """
 def work(ending):
@@ -108,7 +108,6 @@ def train():
 
 
 @real
-@limit("a model that a call returns on a GPU cannot be loaded without one")
 def test_a_model_can_be_fetched_without_a_gpu(lab, monkeypatch):
     notebook = lab.open("automatic")
     notebook.ok("def train():\n    return {'model': nn.Linear(4, 2).to(DEV), 'accuracy': 0.9}")

@@ -2,7 +2,7 @@
 
 import pytest
 from support.cuda_cells import CRASH, LIGHTNING, LOOP, LORA, MODEL, TRAINED
-from support.cuda_lab import limit, real
+from support.cuda_lab import real
 
 CASES = {
     "dropout": ([LOOP], "loop(mlp)", TRAINED),
@@ -122,7 +122,6 @@ def test_the_debugger_skips_large_tensors(lab):
     assert lab.note("stored", lab.stored()) < 0.5 and notebook.value("os.getpid()") not in lab.gpu_memory()
 
 
-@limit("the debugger shows no value that is on a GPU")
 def test_the_debugger_shows_small_tensors(lab):
     assert "41, 42" in debugged_training(lab)[1]
 

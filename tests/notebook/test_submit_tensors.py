@@ -4,6 +4,7 @@ import contextlib
 import importlib.util
 
 import pytest
+from support.debugger import debug
 from support.standins import STANDINS
 from support.submitting import Submitter
 
@@ -17,7 +18,7 @@ pytestmark = [
 def with_standin(root, **env):
     with contextlib.closing(Submitter(root, "thread", **env)) as notebook:
         files = {"standin.py": (STANDINS / "standin.py").read_text()}
-        notebook.enter(files, "import torch, standin\nfrom lakeshore import result_of, run")
+        notebook.enter(files, "import torch, standin\nfrom lakeshore import result_of, run, wire")
         yield notebook
 
 
@@ -31,6 +32,31 @@ def fetched(notebook, call, expression, flags="-q"):
     notebook.submit(call, flags=flags)
     notebook.ok("out = %lakeshore result job --timeout 60")
     return notebook.kernel.value(f"({expression})")
+
+
+def test_an_argument_keeps_its_device(notebook):
+    notebook.ok("X = torch.ones(4, 3).to('gpu')\ndef where(x):\n    return x.device.type")
+    assert notebook.call("where(X)") == "gpu"
+
+
+def test_views_on_a_device_stay_views_of_one_storage(notebook):
+    notebook.ok("""
+flat = torch.zeros(2**18).to('gpu')
+batches = flat.chunk(16)
+def update():
+    flat.add_(1)
+    storages = {each.untyped_storage().data_ptr() for each in batches}
+    return batches[1][:5].sum().item(), len(storages)
+""")
+    assert notebook.call("update()") == (5, 1)
+
+
+def test_the_table_of_a_sweep_has_the_numbers_on_a_device(notebook):
+    notebook.ok("def score(x):\n    return torch.tensor(x).to('gpu'), 1")
+    assert fetched(notebook, "score(0.5)", "wire.unpack(q.plane.result(job)).numbers") == {
+        "result[0]": 0.5,
+        "result[1]": 1,
+    }
 
 
 def test_a_result_and_its_dependent_job_have_the_device(notebook):
@@ -76,7 +102,6 @@ def test_a_result_keeps_what_the_wire_format_would_lose(notebook, case):
 def test_a_plain_result_and_a_yielded_loss_need_no_pickle_and_no_device(notebook):
     notebook.ok(
         "def train():\n    yield {'loss': torch.tensor(0.5).to('gpu')}\n    return [torch.ones(2)]",
-        "from lakeshore import wire",
     )
     assert fetched(notebook, "train()", "wire.unpack(q.plane.result(job))[0].tolist()") == [1, 1]
     assert notebook.kernel.value("next(q.stream(job))['loss'].device.type") == "cpu"
@@ -91,8 +116,8 @@ def train():
 """)
     notebook.submit("train()")
     notebook.kernel.run("%lakeshore wait job")
-    answers = ["p labels", "p labels.sum() + 1", "p layer.weight.device", "p batch", "q"]
-    shown = notebook.kernel.run("%lakeshore debug job", answers=answers, allow_stdin=True).text
+    commands = "p labels", "p labels.sum() + 1", "p layer.weight.device", "p batch"
+    shown = "".join(debug(notebook.kernel, *commands, cell="%lakeshore debug job"))
     for text in "tensor([41, 42], device='gpu:0')", "tensor(84)", "device(type='gpu'", "it is too large":
         assert text in shown
 

@@ -72,14 +72,6 @@ def peak_ram():
 real = pytest.mark.skipif(not IS_REAL, reason="it cannot be rehearsed on the CPU")
 
 
-def limit(reason, *, also_on_cpu=False):
-    """Mark a case that fails because of a known limit. It must fail until the mark is removed."""
-    return pytest.mark.xfail(IS_REAL or also_on_cpu, reason=reason, strict=True)
-
-
-LOSES_ITS_DEVICE = limit("a bare tensor in a call, a result or a checkpoint arrives on the CPU")
-
-
 class Notebook(Kernel):
     """A kernel that has run PRELUDE. Without a worker and without `durable`, it is the plain control."""
 

@@ -39,6 +39,7 @@ from lakeshore.analysis.modules import (
     names_installed_module,
     namespace_of,
 )
+from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.analysis.primitives import ATOMS, SENTINEL
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.features import HEAP_TYPE
@@ -68,6 +69,7 @@ from lakeshore.functions.project.module_origins import (
     recorded_origins,
 )
 from lakeshore.functions.project.module_places import is_data
+from lakeshore.functions.reducers import copy_of_cache
 from lakeshore.functions.reference import is_installed_global, reference_of
 from lakeshore.functions.uses import module_of
 from lakeshore.wire.large import LARGE
@@ -276,6 +278,8 @@ class VariablePickler(Pickler):
         assert self.table.copy_class is not None
         if isinstance(obj, type):
             return self.table.copy_class(obj, functools.partial(self._reduce_class, obj))
+        if type(obj) is CACHED_FUNCTION and self._is_local(obj):
+            return copy_of_cache(obj)
         by_value = functools.partial(Pickler.reducer_override, self, obj)
         if isinstance(obj, SENTINEL):
             return self.table.copy_class(obj, by_value)

@@ -11,6 +11,7 @@ from types import ModuleType
 from typing import Any
 
 from lakeshore.base.patching import Patches
+from lakeshore.integrations.torch.devices import backends
 from lakeshore.worker.ranks import member
 from lakeshore.worker.ranks.environment import ADDRESS
 
@@ -40,15 +41,7 @@ def patch_loading(patches: Patches, serialization: ModuleType) -> None:
     """Load rank 0's checkpoint onto each rank's own GPU. Otherwise all ranks would fill the first GPU."""
 
     def on_own_gpu(original: Callable[..., Any]) -> Callable[..., Any]:
-        def restore(storage: Any, location: str) -> Any:
-            rank = member.resuming_rank.get()
-            kind, _, index = location.partition(":")
-            # The ranks share the one GPU of a Mac, and a rank may have hidden all GPUs but its own.
-            if rank and index == "0" and rank < getattr(sys.modules["torch"], kind).device_count():
-                location = f"{kind}:{rank}"
-            return original(storage, location)
-
-        return restore
+        return lambda storage, location: original(storage, backends.of_rank(location))
 
     if member.own_rank:
         patches.add(lambda: serialization, "default_restore_location", on_own_gpu)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from lakeshore.base.integrations.registry import package_of
@@ -19,7 +20,7 @@ from lakeshore.worker.running.state import RunState
 T = TypeVar("T")
 
 _ITEMS_CHECKED: Final = 20
-"""The number of items of an unserializable result that are checked for figures."""
+"""The number of items of an unserializable result that are checked for figures or numbers."""
 
 
 class Packer:
@@ -70,7 +71,10 @@ class Packer:
                         raise
                 split.take()
                 self.has_pickled = True
-            return pack(self._pickled(value, may_omit=may_omit), *args, limit=limit, split=split)
+            pickled = self._pickled(value, may_omit=may_omit)
+            if is_exact and type(value) is not dict:
+                pickled = replace(pickled, numbers=_columns_of(value))
+            return pack(pickled, *args, limit=limit, split=split)
         except PackError as exc:
             raise self._refused_value(exc, value) from None
 
@@ -112,6 +116,15 @@ class Packer:
             except Exception as error:  # noqa: BLE001 - user code raised, but the PackError matters more
                 print(f"[lakeshore: displaying the value raised {type(error).__name__}]", file=sys.stderr)  # noqa: T201 - output for the user
         return refused
+
+
+def _columns_of(value: Any) -> dict[str, float]:
+    """Return the numbers of a result such as a loss on a GPU, by their names in the table of a sweep."""
+    from lakeshore.metrics.numbers import numbers_in  # few jobs need it
+
+    if type(value) is tuple:
+        return numbers_in({f"result[{n}]": item for n, item in enumerate(value[:_ITEMS_CHECKED])})
+    return numbers_in({"result": value})
 
 
 def _hint(value: Any) -> str:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.patching import report_once
+from lakeshore.worker.ranks import member
 
 CPU: Final = "cpu"
 _GPU_TYPES: Final = ("cuda", "mps", "xpu")
@@ -59,13 +60,20 @@ def exists(device: str) -> bool:
     return int(index or 0) < count(device)
 
 
+def of_rank(device: str) -> str:
+    """Return a rank's own GPU in place of the first one, while the rank loads the checkpoint of rank 0."""
+    rank = member.resuming_rank.get()
+    # The ranks share the one GPU of a Mac, and a rank may have hidden all GPUs but its own.
+    return f"{type_of(device)}:{rank}" if rank and device.endswith(":0") and rank < count(device) else device
+
+
 def choose(devices: Iterable[str], dtype: object = None) -> str:
     """Return the first of these devices whose type this process has, or else the CPU.
 
     The first visible GPU stands in for one with a higher index than this process has. `dtype` is that of the
     tensor to place, if there is one.
     """
-    for device in devices:
+    for device in map(of_rank, devices):
         if type_of(device) == "mps" and str(dtype) in _NOT_ON_MPS:
             continue
         if type_of(device) == "cuda" and dtype is not None and not module_of(device).is_available():
