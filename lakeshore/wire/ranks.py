@@ -6,10 +6,13 @@ The function gets a ``kind`` of its own, and `rank_kind` says how each rank load
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextvars import ContextVar
 from typing import Any, Final
 
 KIND: Final = "call on several ranks"
 MOST_RANKS: Final = 256
+resuming_rank: Final[ContextVar[int]] = ContextVar("lakeshore_resuming_rank", default=0)
+"""The rank that is loading a checkpoint, which rank 0 has saved."""
 
 
 def check_ranks(n: object, name: str = "ranks") -> int:

@@ -6,7 +6,6 @@ import concurrent.futures.thread
 import contextlib
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any, Final, Literal, Protocol, cast
 
@@ -18,7 +17,7 @@ from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.errors import ClaimLost, JobCancelled
 from lakeshore.functions.body import run_body
 from lakeshore.wire import Envelope, unpack
-from lakeshore.wire.ranks import in_one_rank
+from lakeshore.wire.ranks import in_one_rank, resuming_rank
 from lakeshore.worker import output
 
 PATCHES: Final = Feature[Patch]("ranks")
@@ -27,8 +26,6 @@ DISCONNECTS: Final = Feature[Callable[[], None]]("ranks")
 """For each library, a function that closes this rank's connections to the other ranks."""
 FINISHES: Final = Feature[Callable[[], None]]("ranks")
 """For each library, a function that is called once the function of a rank has returned."""
-resuming_rank: Final[ContextVar[int]] = ContextVar("lakeshore_resuming_rank", default=0)
-"""The rank that is loading a checkpoint, which rank 0 has saved."""
 own_rank: int | None = None
 """The number of this process among the ranks of a job. A program that a rank starts has none."""
 _job: Envelope

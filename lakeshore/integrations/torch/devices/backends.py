@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.patching import report_once
-from lakeshore.worker.ranks import member
+from lakeshore.wire.ranks import resuming_rank
 
 CPU: Final = "cpu"
 _GPU_TYPES: Final = ("cuda", "mps", "xpu")
@@ -62,7 +62,7 @@ def exists(device: str) -> bool:
 
 def of_rank(device: str) -> str:
     """Return a rank's own GPU in place of the first one, while the rank loads the checkpoint of rank 0."""
-    rank = member.resuming_rank.get()
+    rank = resuming_rank.get()
     # The ranks share the one GPU of a Mac, and a rank may have hidden all GPUs but its own.
     return f"{type_of(device)}:{rank}" if rank and device.endswith(":0") and rank < count(device) else device
 
