@@ -60,6 +60,6 @@ GLOBAL_GENERATORS.add(
         lambda random, branch: _move_legacy(random.mtrand._rand, branch),
     ),
 )
-OBJECTS.add("numpy.random.BitGenerator", _move_bits)  # each `Generator` has one
-OBJECTS.add("numpy.random.RandomState", _move_legacy)
+OBJECTS.add("numpy.random:BitGenerator", _move_bits)  # each `Generator` has one
+OBJECTS.add("numpy.random:RandomState", _move_legacy)
 PER_THREAD.add("numpy", Setting("NumPy settings", _get_options, _put_in_thread))

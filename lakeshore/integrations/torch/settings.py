@@ -194,7 +194,7 @@ def _get_gpu(cuda: Any) -> int:
 GLOBAL_GENERATORS.add(
     "torch", Generator(_get_states, _put_states, lambda m: m.initial_seed() < _SMALL_SEED, _move_global)
 )
-OBJECTS.add("torch.Generator", _move_generator)
+OBJECTS.add("torch:Generator", _move_generator)
 RECORDERS.add("torch", lambda _, torch: _default_threads(torch))
 SETTINGS.add("torch", Setting("PyTorch settings", _get_settings, _put_settings, affects_results=True))
 SETTINGS.add("torch", Setting("PyTorch flags", _get_flags, _put_flags, affects_results=True))
