@@ -22,7 +22,6 @@ from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
 from lakeshore import wire
 from lakeshore.analysis.bytecode import (
-    closure_variables,
     globals_assigned,
     globals_read,
     identifiers,
@@ -219,8 +218,7 @@ def record_early(error: BaseException) -> None:
 
 
 def _is_shown(frame: FrameType) -> bool:
-    starts_whole_cell = "__cell__" in closure_variables(frame.f_code)  # see `lakeshore.notebook.whole`
-    is_generated = starts_whole_cell or frame.f_code.co_filename.startswith(PACKAGE)
+    is_generated = frame.f_code.co_filename.startswith(PACKAGE)
     return not is_generated and registry.package_of(frame.f_globals.get("__name__")) not in _HIDDEN_PACKAGES
 
 

@@ -12,18 +12,23 @@ import marshal
 import math
 import sys
 from collections.abc import Awaitable, Iterator, Mapping
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.bytecode import is_function
+from lakeshore.analysis.modules import is_users_module, namespace_of
 from lakeshore.base.text import size
+from lakeshore.cells import rebuild
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.last_value import as_result
 from lakeshore.cells.parcel import Packer
 from lakeshore.cells.pickling.picklers import digest_of
+from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.stored import write_ending
+from lakeshore.functions.pickler import dumps
+from lakeshore.functions.results import find_class
 from lakeshore.operations.stored import Ending
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
@@ -75,12 +80,24 @@ def keeping(namespace: dict[str, Any], keep: Mapping[str, Any], sink: Sink) -> I
             _store(changed, sorted(before.keys() - now), namespace, keep.get("bytes") or math.inf, sink)
 
 
+def _by_name(cls: type) -> Any:
+    """Reduce a class of the user's modules so that a notebook which has the module gets its own class."""
+    home = sys.modules.get(cls.__module__)
+    if cls.__module__ == "__main__" or not is_users_module(cls.__module__):
+        return None
+    is_found = namespace_of(home).get(cls.__qualname__) is cls
+    return (find_class, (cls.__module__, cls.__qualname__, dumps(cls))) if is_found else None
+
+
 def _store(
     values: dict[str, Any], deleted: list[str], namespace: dict[str, Any], most: float, sink: Sink
 ) -> None:
-    packer = Packer(Table(namespace))
+    table = Table(namespace)
+    table.reduce_class = _by_name
+    packer = Packer(table)
     for name, value in values.items():
-        packer.add(name, value, limit=most)
+        is_module = isinstance(value, ModuleType)  # the job's may be a copy
+        packer.add(name, Call(rebuild.module, (value.__name__,)) if is_module else value, limit=most)
     over = {}
     room = most
     for name, probe in sorted(packer.probes.items(), key=lambda item: item[1].size):

@@ -205,7 +205,7 @@ def test_load_applies_a_cells_changes_to_the_notebooks_own_module(nb):
     nb.enter({"trainer.py": TRAINER, "helper.py": "N = 2"}, "import trainer")
     nb.ok(f"%%lakeshore submit {nb.queue} --cell -o job\nimport helper\ntrainer.LR = 5\nrate = trainer.fit()")
     assert (nb.result(), nb.ok("trainer.LR")) == (5, "1")
-    assert "trainer.LR" in nb.kernel.run("%lakeshore load job").text
+    nb.ok("%lakeshore load job")
     assert (
         nb.ok("rate, trainer.fit(), trainer is sys.modules['trainer'], helper is sys.modules['helper']")
         == "(5, 5, True, True)"

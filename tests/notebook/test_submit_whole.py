@@ -64,7 +64,15 @@ def test_each_submission_has_a_process_that_ends_and_other_random_numbers(kernel
     assert (
         kernel.ok("seen[0][1:] == (random.Random(1).random(), np.random.default_rng(1).random())") == "True"
     )
-    assert "replaced" not in kernel.run("%lakeshore load").text
+    assert len(kernel.run("%lakeshore load").text.splitlines()) == 1
+
+
+def test_load_updates_a_trainer_that_has_a_generator(kernel):
+    kernel.ok(
+        "model = Model()\ntrainer = Trainer(model)\ntrainer.rng = np.random.default_rng(1)\nold = trainer"
+    )
+    kernel.ok(f"{SUBMIT}\ntrainer.fit(trainer.rng.integers(5, 9))", "%lakeshore load")
+    assert kernel.ok("5 <= model.weight < 9 and trainer is old and trainer.model is model") == "True"
 
 
 def test_a_cell_may_await_and_use_the_results_of_other_jobs(kernel):

@@ -30,6 +30,7 @@ from lakeshore.cells.stored import Stored
 from lakeshore.errors import CaptureError
 from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.notes import listed
+from lakeshore.wire.origin import is_submitted_cell
 from lakeshore.wire.parcel_records import Kind, label_of, records_from_stored
 
 
@@ -122,7 +123,8 @@ class InPlace:
         """
         job = self._job
         marks = session_of(self._shell).unloaded.marks.get(job.row["id"])
-        if marks is None or "sweep" in job.envelope.cfg or differing & job.unused:
+        cannot_attach = "sweep" in job.envelope.cfg or is_submitted_cell(job.envelope.cfg)
+        if marks is None or cannot_attach or differing & job.unused:
             return False
         labels = {f"`{name}`" for name in differing}
         if not labels.issuperset(differing_variables(job.cell, inputs.cell, {}, job.unused)):
