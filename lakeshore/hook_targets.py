@@ -4,30 +4,19 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from lakeshore.base import hooks, once_hooks
-    from lakeshore.calls import environment, job, sending, subprocesses
+    from lakeshore.calls import earlier, environment, job, randomness, sending, subprocesses
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.reuse.call_identity import identify
     from lakeshore.cell_jobs.submitted import submit_cell
     from lakeshore.cell_jobs.variables import load_on_click
-    from lakeshore.cells.call_settings.job import applied
-    from lakeshore.cells.call_settings.rank_seeds import seeded_states, starting_from
-    from lakeshore.cells.call_settings.sender import read
-    from lakeshore.cells.call_settings.variables import changes_for
     from lakeshore.cells.call_values import as_variable
-    from lakeshore.cells.clients.of_calls.files import opened_files
-    from lakeshore.cells.clients.of_calls.job import using
-    from lakeshore.cells.clients.of_calls.sending import (
-        ClientSender,
-        may_have_keys,
-        names_client,
-        without_keys,
-    )
+    from lakeshore.cells.clients.opened_files import opened_files
     from lakeshore.cells.frames import packed_frames
-    from lakeshore.cells.generators import kept
     from lakeshore.cells.load import variables
     from lakeshore.cells.resume.calls.running import ResumingCall
+    from lakeshore.cells.settings.call_variables import changes_for
     from lakeshore.functions.pickler import loads
-    from lakeshore.integrations.preloadable import draws_numbers, large_modules, seeders_of_imports
+    from lakeshore.integrations.preloadable import large_modules, seeders_of_imports
     from lakeshore.joblib import Backend
     from lakeshore.kernel.client.magic import run_in_shell
     from lakeshore.notebook.kernel_workers import ensure_thread, show_worker
@@ -41,22 +30,18 @@ if TYPE_CHECKING:
     from lakeshore.worker.once.values import value_of
     from lakeshore.worker.thread import start_worker
 
-    hooks.apply_surroundings = applied
     hooks.describe_parcel = sending.describe
     hooks.file_of_variables = environment.file_of_variables
+    hooks.after_earlier_pickles = earlier.after_pickles
+    hooks.earlier_call = earlier.Earlier
+    hooks.has_variables = environment.has_variables
+    hooks.is_generator = randomness.is_generator
+    hooks.resume_option = sending.resume_option
+    hooks.is_seeded = randomness.is_any_seeded
     hooks.parcel_call = job.ParcelCall
     hooks.reduce_for_process = subprocesses.reduce
     hooks.as_variable = as_variable
-    hooks.keeping_generators = kept
-    hooks.read_surroundings = read
-    hooks.seeded_states = seeded_states
-    hooks.starting_from = starting_from
-    hooks.client_sender = ClientSender
-    hooks.may_have_keys = may_have_keys
-    hooks.names_client = names_client
     hooks.opened_files = opened_files
-    hooks.using_clients = using
-    hooks.without_keys = without_keys
     hooks.packed_frames = packed_frames
     hooks.before_reading_key = before_reading
     hooks.before_writing_key = before_writing
@@ -80,7 +65,6 @@ if TYPE_CHECKING:
     hooks.start_worker = start_worker
     hooks.submit_whole_cell = submit_cell
     once_hooks.value_of = value_of
-    hooks.draws_numbers = draws_numbers
     hooks.large_modules = large_modules
     hooks.seeders_of_imports = seeders_of_imports
     hooks.variables_for = changes_for

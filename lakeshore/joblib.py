@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import concurrent.futures
 import contextlib
-import functools
 import sys
 import time
 from collections import Counter
@@ -25,22 +24,20 @@ from joblib.parallel import (  # type: ignore[import-untyped]
 )
 
 from lakeshore import wire
+from lakeshore.base import hooks
 from lakeshore.base.text import nearest
 from lakeshore.cell_jobs.reuse.studies import Instructions, StudyCall, function_of
 from lakeshore.cell_jobs.reuse.study_identity import Unidentified
 from lakeshore.context import current
-from lakeshore.functions.pickler import dumps, loads
-from lakeshore.functions.project import running
-from lakeshore.functions.project.needs import Needs
+from lakeshore.functions.pickler import loads
 from lakeshore.functions.source import label_of
 from lakeshore.functions.thunk import Options, Thunk
 from lakeshore.ids import new_id
 from lakeshore.operations.ownership import own_key
-from lakeshore.planes.base import stores_content
 from lakeshore.planes.contract import Plane, check_name, check_whole
-from lakeshore.pools import mapped, outcomes, shared_values, study
+from lakeshore.pools import outcomes, shared_values, study
 from lakeshore.pools.batch import Batch, Call
-from lakeshore.pools.calls import PooledCall
+from lakeshore.pools.calls import pooled
 from lakeshore.pools.futures import Watcher
 from lakeshore.pools.threads import limited
 from lakeshore.queues.sync import SyncQueue
@@ -112,8 +109,6 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self._default_initializer = self._initializer = _Initializer.of(initializer, initargs)
         self._seconds = 0.0
         self.start_call()
-        self._run = functools.partial(_run, _FetchOfJob())
-        self._described: list[Any] = []  # caches the serialized form of `_run`
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return the number of concurrent tasks that joblib should assume."""
@@ -194,18 +189,14 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
                 key, options["record"] = call.study.key_of(tasks, self._initializer)
             except Unidentified as reason:
                 call.unidentified[str(reason)] += len(tasks)
-        pickles, needs = self._pickled(tasks)
-        job = PooledCall(
-            self._id,
-            self._run,
-            ("", *pickles),
-            options,
-            Options(retries=0, name=name),
-            pickled_values=[tasks, self._initializer],
-            needs=needs,
-        )
+        sent_tasks = tasks
+        if self._initializer is not None:
+            sent_tasks = [(self._initializer.call, (fn, *args), kwargs) for fn, args, kwargs in tasks]
+        batched = BatchedCalls(sent_tasks, self.get_nested_backend())
+        work = Thunk(_run_tasks, (batched,), options, Options(retries=0, name=name))
+        job = pooled(work, self._queue.plane, self._id)
         sent = outcomes.Sent((function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
-        self._start(_Request(job.sharing(self._described), key, sent, len(tasks), outcome))
+        self._start(_Request(job, key, sent, len(tasks), outcome))
 
     def _start(self, request: _Request, *, replaced: str = "") -> None:
         """Submit a job, unless the study has a pending job or a still valid result under its key.
@@ -251,21 +242,6 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
             if state not in (State.FAILED, State.CANCELLED):
                 return _Job(id, is_new=False, state=state)
             replaced = id  # submit a new job, because a requeued one would use outdated data
-
-    def _pickled(self, tasks: list[Call]) -> tuple[list[Any], Needs]:
-        """Return one pickle for a batch or, if it has large buffers, an empty batch and a pickle per task.
-
-        Separate pickles give each task its own memory, so that it can modify its arguments.
-        """
-        if self._initializer is not None:
-            tasks = [(self._initializer.call, (fn, *args), kwargs) for fn, args, kwargs in tasks]
-        splits = functools.partial(stores_content, self._queue.plane)
-        nested = self.get_nested_backend()
-        whole, needs = mapped.dumps(BatchedCalls(tasks, nested), splits)
-        if not whole.buffers:
-            return [whole.data], needs
-        separate = [mapped.dumps(task, splits)[0] for task in tasks]
-        return [dumps(BatchedCalls([], nested)), *separate], needs
 
     apply_async = submit  # its name before joblib 1.5
 
@@ -347,44 +323,17 @@ class _Initializer:
         return task(*args, **kwargs)
 
 
-class _FetchOfJob:
-    """A placeholder that unpickles on a worker as the function that fetches another job's result."""
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _fetch_result, ()
-
-
-def _fetch_result() -> Callable[[str], Any] | None:
-    """Return the function that fetches another job's result. It is set while a worker loads a job."""
-    return wire.fetch_result.get()
-
-
-_shared_value = shared_values.shared_value
-
-
-def _run(
-    fetch: Any,
-    search: str,
-    data: bytes,
-    *tasks: wire.Pickled,
-    threads: int | None = None,
-    record: Instructions | None = None,
+def _run_tasks(
+    batched: BatchedCalls, threads: int | None = None, record: Instructions | None = None
 ) -> tuple[Any, ...]:
     """Run a batch. Return its results, its run time in seconds and, in a study, the files that it read."""
     with contextlib.ExitStack() as stack:
-        if record is not None:
-            stack.enter_context(reporting_looks())
-        batched = _ready(shared_values.load_batch(data, search, fetch))
-        # Use generators, so that the copied arguments of all tasks are never in memory at once.
-        if tasks:
-            calls = (_ready(loads(task.data, task.buffers)) for task in tasks)
-        else:
-            calls = (_with_own_arguments(call) for call in batched.items)
-        batched.items = [(Batch().run, (calls,), {})]  # `batched` sets the backend for nested calls
+        batched.items = [(Batch().run, (batched.items,), {})]  # `batched` sets the backend for nested calls
         if threads is not None:
             stack.enter_context(limited(threads, Backend.MAX_NUM_THREADS_VARS))
         records = []
         if record is not None:
+            stack.enter_context(reporting_looks())
             records.append(stack.enter_context(study.recording(record)))
         began = time.monotonic()
         (results,) = batched()
@@ -392,17 +341,24 @@ def _run(
     return results, seconds, *records
 
 
-def _ready(loaded: Any) -> Any:
-    """Return tasks that have just been unpickled, once the job's modules are ready for them."""
-    if (job := running.current()) is not None:
-        job.begin()
-    return loaded
+# The jobs of releases up to 0.6.0 refer to the following by name. They have their tasks as pickles.
+
+_shared_value = shared_values.shared_value
 
 
-def _with_own_arguments(call: Call) -> Call:
-    function, args, kwargs = call
+def _fetch_result() -> Callable[[str], Any] | None:
+    return wire.fetch_result.get()
+
+
+def _run(fetch: Any, search: str, data: bytes, *tasks: wire.Pickled, **options: Any) -> tuple[Any, ...]:
+    batched = shared_values.load_batch(data, search, fetch)
     own = shared_values.for_task
-    return function, tuple(map(own, args)), {name: own(value) for name, value in kwargs.items()}
+    batched.items = [loads(task.data, task.buffers) for task in tasks] or [
+        (function, tuple(map(own, args)), {name: own(value) for name, value in kwargs.items()})
+        for function, args, kwargs in batched.items
+    ]
+    hooks.after_earlier_pickles()
+    return _run_tasks(batched, **options)
 
 
 joblib.register_parallel_backend("lakeshore", Backend)

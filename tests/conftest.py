@@ -10,6 +10,7 @@ import gc
 import itertools
 import logging
 import os
+import random
 import re
 import shutil
 import signal
@@ -27,6 +28,8 @@ import suites
 from released.test_pickled_names import LOOKED_UP, PICKLED, pairs
 from support import long_form, outcomes
 from support.chromium import chromium
+
+from lakeshore.cells import generators
 
 _HOME = Path(tempfile.mkdtemp(prefix="lakeshore-tests-"))
 _FOLDERS = {
@@ -272,6 +275,17 @@ def _planes_closed() -> Iterator[None]:
         if default is not None and default._default is plane:
             default.set_default_plane(None)
         plane.close()
+
+
+@pytest.fixture(autouse=True)
+def _no_seeds() -> None:
+    """Forget the seeds of earlier tests, since a call that may depend on a seed is sent as a parcel."""
+    random.seed()
+    numpy = sys.modules.get("numpy.random")
+    if numpy is not None and generators.shows_seed("numpy.random"):
+        numpy.set_bit_generator(numpy.MT19937())
+    if "torch" in sys.modules and generators.shows_seed("torch"):
+        sys.modules["torch"].manual_seed(random.getrandbits(62) | 1 << 62)
 
 
 @pytest.fixture(autouse=True)

@@ -51,7 +51,7 @@ def _digest(statements: list[ast.stmt]) -> bytes:
 def _set_up(tree: ast.Module) -> list[ast.stmt]:
     """Return the statements that have effects, with the definitions that they refer to at any depth."""
     standard = _standard_names(tree)
-    chosen = {statement for statement in tree.body if _has_effect(statement, standard)}
+    chosen = {statement for statement in tree.body if has_effect(statement, standard)}
     new = chosen
     while new:
         read = {node.id for each in new for node in ast.walk(each) if isinstance(node, ast.Name)}
@@ -69,7 +69,7 @@ def _standard_names(tree: ast.Module) -> set[str]:
     return names
 
 
-def _has_effect(node: ast.AST, standard: Collection[str]) -> bool:
+def has_effect(node: ast.AST, standard: Collection[str]) -> bool:
     """Return whether a statement is a bare call, assigns to an object, or applies a library's decorator."""
     if isinstance(node, DEFINITIONS):
         roots = (ast.unparse(each).partition("(")[0].partition(".")[0] for each in node.decorator_list)
@@ -80,7 +80,7 @@ def _has_effect(node: ast.AST, standard: Collection[str]) -> bool:
         return not isinstance(node.value, ast.Constant)
     if isinstance(node, (ast.Attribute, ast.Subscript)):
         return not isinstance(node.ctx, ast.Load)
-    return any(_has_effect(child, standard) for child in ast.iter_child_nodes(node))
+    return any(has_effect(child, standard) for child in ast.iter_child_nodes(node))
 
 
 def _defined_by(node: ast.AST) -> set[str]:

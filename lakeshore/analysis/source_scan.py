@@ -12,11 +12,12 @@ import functools
 import importlib.util
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
-from lakeshore.analysis.module_source import digests_of
-from lakeshore.analysis.parsing import WORD, parse_source, without_warnings
+from lakeshore.analysis.module_source import has_effect
+from lakeshore.analysis.parsing import parse_source, without_warnings
+from lakeshore.analysis.scopes import DEFINITIONS
 
 _IMPORT: Final = re.compile(r"import\b[ \t]*(\((?:#[^\n]*+|[^)#]){0,10000}+\)|[^\n;#]*)")
 _BEFORE_IMPORT: Final = re.compile(r"(?:^|[:;])\s*+(?:lazy\s+)?(?:from\s*+([\w.]++)\s*+)?$")
@@ -29,16 +30,7 @@ _OF_MACHINE: Final = re.compile(
     rb"environ|getenv|is_available|device_count|cpu_count|get_rank|get_world_size|gethostname|getpid|"
     rb"Accelerator|PartialState|devices\(|expanduser|home\(|cwd\("
 )
-_HARMLESS: Final = frozenset((
-    "Enum", "NamedTuple", "NewType", "Path", "SimpleNamespace", "TypeVar", "abspath", "abstractmethod",
-    "auto", "cache", "cached_property", "classmethod", "contextmanager", "dataclass", "defaultdict", "dict",
-    "dirname", "field", "float", "frozenset", "getLogger", "int", "join", "len", "list", "lru_cache",
-    "namedtuple", "no_grad", "overload", "partial", "property", "range", "resolve", "set", "setter", "sorted",
-    "staticmethod", "str", "tuple", "udf",
-))  # fmt: skip
-"""The functions and decorators that only create a value."""
-_REGISTRATION: Final = re.compile(rb"\n(@?)[\w.]*register")
-_MAIN_GUARD: Final = "__name__ == '__main__'"
+_REGISTRATION: Final = re.compile(rb"\n@?[\w.]*register")
 _CACHED: Final = 4096
 
 
@@ -71,12 +63,6 @@ def imports_in(source: bytes, package: str) -> frozenset[str]:
 
 
 @functools.lru_cache(maxsize=_CACHED)
-def words_in(source: bytes) -> frozenset[str]:
-    """Return everything in the source that may be a name."""
-    return frozenset(WORD.findall(_text(source)))
-
-
-@functools.lru_cache(maxsize=_CACHED)
 def strings_in(source: bytes) -> frozenset[str]:
     """Return the string literals that may be the name of a module or of an environment variable."""
     return frozenset(_STRING.findall(_text(source)))
@@ -104,47 +90,8 @@ def depends_on_machine(source: bytes) -> bool:
 
 
 @functools.lru_cache(maxsize=_CACHED)
-def registers(source: bytes, *, by_decorator: bool) -> bool:
-    """Return whether the top level calls a function such as ``register``, perhaps as a decorator."""
-    return b"register" in source and any(by_decorator or not sign for sign in _REGISTRATION.findall(source))
-
-
-def has_set_up(source: bytes) -> bool:
-    """Return whether the source has a statement that is there to change another module."""
-    return not is_inert(source) and digests_of(source).set_up != digests_of(b"").set_up
-
-
-@functools.lru_cache(maxsize=_CACHED)
-def is_inert(source: bytes) -> bool:
-    """Return whether the top level only defines things, so that a process can safely run it twice."""
+def sets_up(source: bytes) -> bool:
+    """Return whether the top level may register something with a library, or configure it."""
     tree = parse_source(source)
-    for node in _at_import(tree) if tree else ():
-        called = [node.func] if isinstance(node, ast.Call) else getattr(node, "decorator_list", [])
-        if not all(map(_is_harmless, called)):
-            return False
-        if isinstance(node, (ast.Attribute, ast.Subscript)) and not isinstance(node.ctx, ast.Load):
-            return False
-    return True
-
-
-def _is_harmless(function: ast.expr) -> bool:
-    match function:
-        case ast.Name(id=name) | ast.Attribute(attr=name):
-            return name in _HARMLESS
-        case ast.Call(func=inner):
-            return _is_harmless(inner)
-    return False
-
-
-def _at_import(tree: ast.Module) -> Iterator[ast.AST]:
-    """Yield the nodes that an import evaluates."""
-    left: list[ast.AST] = [tree]
-    while left:
-        node = left.pop()
-        yield node
-        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)):
-            left += [*node.args.defaults, *filter(None, node.args.kw_defaults)]
-        elif isinstance(node, ast.If) and ast.unparse(node.test) == _MAIN_GUARD:
-            left += node.orelse
-        else:
-            left += ast.iter_child_nodes(node)
+    statements = [each for each in (tree.body if tree else ()) if not isinstance(each, DEFINITIONS)]
+    return _REGISTRATION.search(source) is not None or any(has_effect(each, ()) for each in statements)

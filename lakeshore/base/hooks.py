@@ -76,32 +76,21 @@ describe_parcel: Callable[[Any, Any, str, Any, Any, dict[Any, Any]], Any] = _laz
 file_of_variables: Callable[[Any], str | None] = _lazy("calls.environment", "file_of_variables")
 parcel_call: Callable[[Any], Any] = _lazy("calls.job", "ParcelCall")
 reduce_for_process: Callable[[Any], tuple[Any, ...]] = _lazy("calls.subprocesses", "reduce")
-apply_surroundings: Callable[[Any, Callable[[str], object], bool, bool], AbstractContextManager[Any]]
-apply_surroundings = _lazy("cells.call_settings.job", "applied")
-read_surroundings: Callable[[Any, Any, dict[Any, Any], Callable[[], Iterable[str]], Collection[str]], Any]
-read_surroundings = _lazy("cells.call_settings.sender", "read")
-keeping_generators: Callable[[], AbstractContextManager[None]] = _lazy("cells.generators", "kept")
-seeded_states: Callable[[], dict[str, Any]] = _lazy("cells.call_settings.rank_seeds", "seeded_states")
-starting_from: Callable[[dict[str, Any], bool], AbstractContextManager[None]]
-starting_from = _lazy("cells.call_settings.rank_seeds", "starting_from")
+after_earlier_pickles: Callable[[], None] = _lazy("calls.earlier", "after_pickles")
+earlier_call: Callable[[Any], Any] = _lazy("calls.earlier", "Earlier")
+has_variables: Callable[[], bool] = _lazy("calls.environment", "has_variables")
+is_generator: Callable[[type], bool] = _lazy("calls.randomness", "is_generator")
+opened_files: Callable[[Iterable[Any]], list[Path]] = _lazy("cells.clients.opened_files", "opened_files")
+resume_option: Callable[[Any, str, dict[str, str]], Any] = _lazy("calls.sending", "resume_option")
+is_seeded: Callable[[bool], bool] = _lazy("calls.randomness", "is_any_seeded")
 as_variable: Callable[..., object] = _lazy("cells.call_values", "as_variable")
-
-# The clients of a call.
-client_sender: Callable[[Any, Iterable[Any]], Any] = _lazy("cells.clients.of_calls.sending", "ClientSender")
-may_have_keys: Callable[[Iterable[type]], bool] = _lazy("cells.clients.of_calls.sending", "may_have_keys")
-names_client: Callable[[bytes], bool] = _lazy("cells.clients.of_calls.sending", "names_client")
-opened_files: Callable[[Iterable[Any]], list[Path]] = _lazy("cells.clients.of_calls.files", "opened_files")
-using_clients: Callable[[Mapping[str, Any], Callable[[str], object], bool], AbstractContextManager[None]]
-using_clients = _lazy("cells.clients.of_calls.job", "using")
-without_keys: Callable[[Any], Any] = _lazy("cells.clients.of_calls.sending", "without_keys")
 
 # The frames of a job's error.
 packed_frames: Callable[[BaseException], bytes | None] = _lazy("cells.frames", "packed_frames")
 
 # Preloading libraries.
-draws_numbers: Callable[[str], bool] = _lazy("integrations.preloadable", "draws_numbers")
 large_modules: Callable[[], Collection[str]] = _lazy("integrations.preloadable", "large_modules")
 seeders_of_imports: Callable[[], list[Callable[[], object]]]
 seeders_of_imports = _lazy("integrations.preloadable", "seeders_of_imports")
 variables_for: Callable[[bytes, str | None, bool], Mapping[str, str | None]]
-variables_for = _lazy("cells.call_settings.variables", "changes_for")
+variables_for = _lazy("cells.settings.call_variables", "changes_for")

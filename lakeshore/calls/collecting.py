@@ -20,8 +20,8 @@ from lakeshore.cell_jobs.held.job_inputs import JobInputs
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions.project import sources
+from lakeshore.functions.project.bundle import Bundle
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME, READS_PACKAGE_DATA, parts_of, strings_among
-from lakeshore.functions.project.record import Bundle
 
 _LONGEST_TEXT: Final = 4096
 

@@ -8,6 +8,7 @@ job imports the user's other modules from a *bundle* of sources, and then applie
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import functools
 import importlib
 import importlib.util
@@ -16,6 +17,7 @@ import os
 import sys
 import tempfile
 from collections import ChainMap
+from collections.abc import Callable, Iterator, Mapping
 from importlib.machinery import BuiltinImporter, ModuleSpec
 from pathlib import Path
 from types import FunctionType, ModuleType
@@ -34,6 +36,7 @@ from lakeshore.shipping.job_imports import SentImporter, show_edited
 from lakeshore.shipping.manifest import SentModule
 from lakeshore.shipping.moved_paths import moved
 from lakeshore.wire.earlier import project_of
+from lakeshore.worker.running import loading
 
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
@@ -49,7 +52,7 @@ _needed: Final[set[str]] = set()
 
 
 class Earlier:
-    """Call `open`, load the function, call `begin`, run the function, and `close`."""
+    """One attempt at such a call. See `loading.Call` for the methods."""
 
     def __init__(self, state: RunState) -> None:
         self._state = state
@@ -60,7 +63,17 @@ class Earlier:
         self._importer = _Importer({}, set(), records_origins=False)
         self._copies: dict[str, ModuleType] = {}
 
-    def open(self, mount: Mount | None) -> None:
+    def load(
+        self, fn: Mapping[str, Any], mount: Mount | None, *, may_move: bool
+    ) -> tuple[Callable[..., Any], list[Any], dict[str, Any]]:
+        """Prepare the process, and return the function and its arguments."""
+        state, rules = self._state, self._state.rules
+        self._open(mount)
+        if fn.get("module") in self._importer.sent:  # a function with its source is as good as a pickle
+            rules = dataclasses.replace(rules, trusted=True, runtime_policy="off", known={})
+        return loading.function(fn, rules, mount, state.open), *loading.arguments(state.envelope, state.open)
+
+    def _open(self, mount: Mount | None) -> None:
         """Give the process what the loading of the call needs."""
         project, envelope, registry = self._project, self._state.envelope, self._state.rules.registry
         self._surroundings.open()
@@ -135,10 +148,6 @@ class Earlier:
             self._locate(copy, _on_host(names.get("__file__") or f"{names['__path__'][0]}/__init__.py"))
         return copy
 
-    def has_source_of(self, module: object) -> bool:
-        """Return whether the job imports a module from the submitted source."""
-        return module in self._importer.sent
-
     def moved(self, relocate: MoveCall, parts: list[Any]) -> MoveBack:
         """Give the call, the copies and the changes the paths of the host."""
         for name in self._copies:  # `relocate` leaves imported modules alone
@@ -148,8 +157,9 @@ class Earlier:
         finally:
             sys.modules.update(self._copies)
 
-    def begin(self) -> None:
-        """Finish the preparation, once the function has been loaded."""
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Finish the preparation, and run the function in the block."""
         project = self._project
         for copy in self._copies.values():
             if copy.__spec__ is not None and copy.__spec__.origin is not None:
@@ -163,6 +173,7 @@ class Earlier:
         if "spares" in project and self._copies:
             self._load_spares(wire.unpack(read(self._state, project["spares"])))
         self._surroundings.begin()
+        yield
 
     def _load_spares(self, spares: dict[str, bytes]) -> None:
         """Load the notebook's definitions that the call may look up by name. Present globals stay."""
@@ -173,14 +184,20 @@ class Earlier:
             for names, saved in before:
                 names.update({key: value for key, value in saved.items() if not key.startswith("__")})
 
-    @property
     def modules(self) -> list[ModuleType]:
-        """The modules whose objects end with the job."""
+        """Return the modules whose objects end with the job."""
         return list(self._copies.values())
 
     def close(self) -> None:
         """Release the clients, and remove the temporary files."""
         self._ending.close()
+
+
+def after_pickles() -> None:
+    """Apply the changes that came with the tasks of joblib, which the job's function has unpickled."""
+    for finder in sys.meta_path:
+        if type(finder) is _Importer:
+            finder.apply_changes()
 
 
 def _on_host(stored: bytes | str) -> str:

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 from lakeshore import wire
 from lakeshore.base.integrations.imports import patched
 from lakeshore.cells import generators
-from lakeshore.cells.call_settings import private_file, variables
 from lakeshore.cells.clients import credentials, releasing, standard
 from lakeshore.cells.set_up import record
-from lakeshore.cells.settings import environment, loggers, process_settings
+from lakeshore.cells.settings import call_variables as variables
+from lakeshore.cells.settings import environment, loggers, private_file, process_settings
 from lakeshore.cells.settings.base import RECORDERS
 from lakeshore.errors import ClaimLost, JobCancelled, RuntimeMismatch, TransportError
 from lakeshore.functions.pickler import loads

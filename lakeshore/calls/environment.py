@@ -10,10 +10,10 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from lakeshore.cells.call_settings import variables
-from lakeshore.cells.call_settings.private_file import PrivateFiles
+from lakeshore.cells.settings import call_variables as variables
 from lakeshore.cells.settings import environment, of_notebook
 from lakeshore.cells.settings.environment import Changes
+from lakeshore.cells.settings.private_file import PrivateFiles
 from lakeshore.errors import LakeshoreError
 from lakeshore.functions.submitter import notebook_shell, of_job
 from lakeshore.planes.contract import Plane

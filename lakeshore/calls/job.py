@@ -7,7 +7,7 @@ import linecache
 import os
 import sys
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from importlib.machinery import BuiltinImporter, ModuleSpec
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -16,23 +16,23 @@ from lakeshore import wire
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.base.integrations.imports import patched
-from lakeshore.base.patching import Assigned, tolerating
+from lakeshore.base.patching import tolerating
 from lakeshore.base.text import some
 from lakeshore.calls import randomness
 from lakeshore.calls.changed import Changed
 from lakeshore.calls.head import Head, StoredRecord
 from lakeshore.calls.modules import SubmittedModules
 from lakeshore.cells import rebuild
-from lakeshore.cells.call_settings import private_file, variables
-from lakeshore.cells.clients import kinds, lending, received, standard
+from lakeshore.cells.clients import lending, received, releasing, standard
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import MISSING, Table, without_collections
 from lakeshore.cells.set_up import record as set_up
-from lakeshore.cells.settings import early_settings, environment, process_settings
+from lakeshore.cells.settings import call_variables as variables
+from lakeshore.cells.settings import early_settings, environment, private_file, process_settings
 from lakeshore.cells.settings.base import RECORDERS
 from lakeshore.errors import DispatchError, PickleRefused
 from lakeshore.functions import submitter, transport
-from lakeshore.functions.project import module_origins, record
+from lakeshore.functions.project import bundle, module_origins
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import working_folder
 from lakeshore.shipping.moved_paths import moved
@@ -40,6 +40,7 @@ from lakeshore.wire.origin import is_submitted_call
 from lakeshore.wire.parcel_calls import FUNCTION, CallParcel, Packed, kernel_of
 from lakeshore.wire.parcel_records import Kind, Record, label_of
 from lakeshore.worker.children.outdated import OutdatedProcess
+from lakeshore.worker.running import loading
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.spares import imports
 from lakeshore.worker.spares.plan import Conditions
@@ -54,7 +55,7 @@ _last_path: list[str] | None = None
 
 
 class ParcelCall:
-    """One attempt at a call. Call `open` and `load`, run the function within `running`, and `close`.
+    """One attempt at a call. See `loading.Call` for the methods.
 
     The job has its process to itself. Only the calls of one submitter follow each other in a process.
     """
@@ -64,14 +65,13 @@ class ParcelCall:
         self._option: CallParcel = state.envelope.fn["parcel"]
         self._ending = contextlib.ExitStack()
         self._main = ModuleType("__main__")
-        self._clients: list[Any] = []
         self._records: list[StoredRecord] = []
 
     def _read(self, packed: Packed) -> Any:
         data = bytes(self._state.open(packed)) if isinstance(packed, str) else packed
         return wire.unpack(data, self._state.open)
 
-    def open(self, mount: Mount | None, *, may_move: bool) -> None:
+    def _open(self, mount: Mount | None, *, may_move: bool) -> None:
         """Prepare the process. This runs none of the job's code.
 
         Raises
@@ -89,7 +89,7 @@ class ParcelCall:
         head = self._head = Head(**self._read(option["head"]))
         is_near = moved.get() is None and mount is None and has_files_of(head["machine"])
         path = list(map(os.fsdecode, head["path"])) if is_near else []
-        self._modules = SubmittedModules(record.bundle_in(option.get("modules"), state.open), mount)
+        self._modules = SubmittedModules(bundle.bundle_in(option.get("modules"), state.open), mount)
         is_elsewhere = _last_path not in (None, path) and bool(loaded_own_modules())
         if may_move and (is_elsewhere or self._modules.is_outdated()):
             raise OutdatedProcess("the process has another version of the job's modules")
@@ -130,19 +130,20 @@ class ParcelCall:
         job = submitter.of_job
         ending.callback(vars(job).update, dict(vars(job)))
         job.kernel, job.main = kernel_of(self._state.envelope.fn), self._main
+        job.modules = self._modules.bundle.modules
         job.environment, job.imports = self._option.get("environment"), head["imports"]
         # ``from sqlalchemy import create_engine`` must find the recorder, so that a snapshot has the client.
         ending.enter_context(patched(RECORDERS, standard.PATCHES))
         ending.enter_context(lending.in_job(list(head["sources"].values())))
-        ending.enter_context(Assigned(received.collected, self._clients))
-        ending.callback(self._release_clients)
+        ending.enter_context(releasing.at_end(self._state.note))
 
-    def has_source_of(self, module: object) -> bool:
-        """Return whether the job imports a module from the submitted source."""
-        return module in self._modules.bundle.modules
-
-    def load(self, args: list[Any], kwargs: dict[str, Any]) -> Callable[..., Any]:
-        """Return the function, and put the arguments of the parcel among those of the envelope."""
+    def load(
+        self, fn: Mapping[str, Any], mount: Mount | None, *, may_move: bool
+    ) -> tuple[Callable[..., Any], list[Any], dict[str, Any]]:
+        """Prepare the process, and return the function and its arguments."""
+        self._open(mount, may_move=may_move)
+        if fn["kind"] == "ref" and fn["module"] not in self._modules.bundle.modules:
+            loading.function(fn, self._state.rules, mount, None)  # the worker's rules apply to installed code
         head, option = self._head, self._option
         process_settings.import_all(head["imports"], head["import_arguments"])
         lazy_imports.declare(head["pending_imports"])
@@ -151,6 +152,7 @@ class ParcelCall:
         stored = [*head["records"], *map(self._read, option["records"])]
         self._records = sorted((StoredRecord(*each) for each in stored), key=lambda each: each.index)
         values = self._values()
+        args, kwargs = loading.arguments(self._state.envelope, self._state.open)
         for place, name in option["places"].items():
             if place.startswith("="):
                 kwargs[place[1:]] = values[name]
@@ -166,8 +168,7 @@ class ParcelCall:
             numbers = (n for each in self._records if each.is_shared or is_scheduled for n in each.generators)
             branch = self._state.envelope.id if is_scheduled else option["number"]
             randomness.move_on(map(self._table.objects.__getitem__, numbers), branch)
-        function: Callable[..., Any] = values[option["places"][FUNCTION]]
-        return function
+        return values[option["places"][FUNCTION]], args, kwargs
 
     @without_collections()
     def _values(self) -> dict[str, Any]:
@@ -218,15 +219,17 @@ class ParcelCall:
         try:
             yield
             # The tasks of a pool may share a module's connection, and a later one may commit.
-            lending.check_committed(None if is_submitted_call(state.envelope.cfg) else self._clients)
+            lending.check_committed(
+                None if is_submitted_call(state.envelope.cfg) else received.collected.get()
+            )
         except Exception as error:
             self._explain(error)
             raise
         finally:
             if edited := self._modules.edited_after(self._head["at"]):
                 state.note(
-                    f"the module {some(edited)} was edited after this job was submitted, and the job may have "
-                    "used the edited file. A module is sent with a job only if the notebook or the job's code "
+                    f"the module {some(edited)} was edited after this job was submitted, and the job may "
+                    "have used the edited file. A module is sent only if the notebook or the job's code "
                     "imports it by name, and if its package is neither large nor compiled"
                 )
             if changed is not None and not state.is_forked() and state.cancel.reason is None:
@@ -247,23 +250,12 @@ class ParcelCall:
         elif name in self._head["unsent"]:
             self._state.note(f"`{name}` was not sent to the worker: {self._head['unsent'][name]}")
 
-    @property
     def modules(self) -> list[ModuleType]:
         """The modules whose objects end with the job."""
         return [self._main]
 
-    def _release_clients(self) -> None:
-        """Complete the files of clients. Until a collection closed one, it could keep a database locked."""
-        for client, kind in reversed(kinds.with_kinds(self._clients)):
-            with tolerating("release a client"):
-                kind.settle(client)
-                if received.DRIVERS.for_class(type(client)) is None and kind.database(client) is None:
-                    continue
-                # A pool has no `close`, and connects again only when it is used.
-                client.close() if hasattr(client, "close") else kind.reopen(client)
-
     def close(self) -> None:
-        """Undo `open`, and let go of the call's objects."""
+        """Undo `load`, and let go of the call's objects."""
         self._ending.close()
         if hasattr(self, "_table"):
             self._table.truncate(1)

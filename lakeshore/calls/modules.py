@@ -16,9 +16,9 @@ from lakeshore.base.file_version import modified_at
 from lakeshore.base.integrations.imports import ImportHook
 from lakeshore.base.posix import read_file
 from lakeshore.functions.project import module_origins
+from lakeshore.functions.project.bundle import Bundle
 from lakeshore.functions.project.locations import Locations
 from lakeshore.functions.project.module_versions import edited_versions
-from lakeshore.functions.project.record import Bundle
 from lakeshore.functions.project.source_loader import PinnedLoader, spec_for
 from lakeshore.shipping.job_imports import show_source
 

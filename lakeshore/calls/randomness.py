@@ -13,11 +13,12 @@ from lakeshore.cells.generators import OBJECTS, derived_seed
 
 def numbers_among(objects: Sequence[Any]) -> list[int]:
     """Return the indexes of the generators among some objects."""
-    kinds = {kind for kind in set(map(type, objects)) if _is_generator(kind)}
+    kinds = {kind for kind in set(map(type, objects)) if is_generator(kind)}
     return [n for n, each in enumerate(objects) if type(each) in kinds] if kinds else []
 
 
-def _is_generator(kind: type) -> bool:
+def is_generator(kind: type) -> bool:
+    """Return whether a class is that of random generators with a state."""
     if issubclass(kind, random.Random):
         return not issubclass(kind, random.SystemRandom)
     return OBJECTS.for_class(kind) is not None
@@ -43,10 +44,15 @@ def seeded() -> set[str]:
     return {name for name in generators.loaded() if _is_seeded(name)}
 
 
+def is_any_seeded(with_libraries: bool) -> bool:
+    """Return whether Python's generator has a seed, or perhaps that of a library."""
+    return any(map(_is_seeded, generators.loaded() if with_libraries else ["random"]))
+
+
 def _is_seeded(name: str) -> bool:
     if name != "random":
         return generators.shows_seed(name)
     shell = getattr(sys.modules.get("IPython"), "get_ipython", bool)()
     session = getattr(shell, "_lakeshore_session", None)
     # There is no record of a script, or of the statement that is running, such as a loop over seeds.
-    return (session and session.light.is_seeded(name)) or twister.follows_from_seed(random.getstate())
+    return bool(session and session.light.is_seeded(name)) or twister.follows_from_seed(random.getstate())

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import bisect
+import contextlib
 import functools
 import linecache
 import os
 import re
 import sys
 import time
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import CodeType
 from typing import Any, Final, NamedTuple
@@ -38,15 +39,17 @@ from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling.picklers import Probe, can_pickle
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.settings import arguments, process_settings, unread
-from lakeshore.errors import CaptureError
+from lakeshore.errors import CaptureError, PackError
 from lakeshore.functions import fixed_ranks, transport, uses
 from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.envelopes import Described
+from lakeshore.functions.plain import Arguments
 from lakeshore.functions.project import preloads
 from lakeshore.functions.project.import_path import own_path
 from lakeshore.functions.results import shown
 from lakeshore.functions.source import qualname_of, source_text, where
 from lakeshore.functions.submitter import is_in_notebook, notebook_shell
-from lakeshore.functions.thunk import TRIAL, Described, Thunk
+from lakeshore.functions.thunk import TRIAL, Thunk
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
@@ -56,7 +59,7 @@ from lakeshore.wire.codecs import Buffer, Pickled, marks_in
 from lakeshore.wire.content import Label, Part, Split
 from lakeshore.wire.large import Source
 from lakeshore.wire.origin import is_submitted_call
-from lakeshore.wire.parcel_calls import FUNCTION, CallParcel, Packed
+from lakeshore.wire.parcel_calls import CALLS, FUNCTION, CallParcel, Packed
 from lakeshore.wire.parcel_records import Kind, label_of, numbers_of
 from lakeshore.wire.resumable import Resume
 
@@ -90,13 +93,52 @@ def describe(
 
     With a `reference` to the function, a worker that refuses pickles may still be able to run it.
     """
-    packed: _Calls | None = batch.get(_Calls)
-    if packed is None or call not in packed.numbers:
+    if not batch.get(call):
+        calls = _with_later(call, batch)
         split = split or Split(bool)
-        packed = batch[_Calls] = _Calls(call.with_later(batch), plane, split)
+        packed = _Calls(calls, plane, split, _on_wire(calls, reference, plane))
+        if packed.is_tangled:
+            packed = _Calls(calls, plane, split, {})
+        for number, each in enumerate(calls):  # a batch may have one call several times
+            batch.setdefault(each, deque()).append((packed, number))
         if id != TRIAL:
             randomness.move_on(packed.generators, "submitter")
-    return packed.describe(call, reference, id)
+    packed, number = batch[call].popleft()
+    return packed.describe(call, number, reference, id)
+
+
+def _with_later(call: Thunk, batch: dict[Any, Any]) -> list[Thunk]:
+    """Return a call, and the later ones of its batch that can share its parcel."""
+
+    def kind_of(each: Thunk) -> object:
+        function = None if is_submitted_call(each.cfg) else id(each.fn)
+        return function, each.pool, each.options.transport, each.options.ranks, each.options.resume
+
+    if _Calls not in batch:
+        batch[_Calls] = defaultdict(list)
+        for each in batch.get(CALLS, ()):
+            batch[_Calls][kind_of(each)].append(each)
+    calls: list[Thunk] = batch[_Calls].pop(kind_of(call), [])
+    return calls[calls.index(call) :] if call in calls else [call]
+
+
+def _on_wire(calls: Sequence[Thunk], reference: object, plane: Plane | None) -> dict[Thunk, Arguments]:
+    """Return the calls whose arguments stay in the envelope, for a worker that has the function itself."""
+    is_shared = functools.cache(lambda: plane is not None and not plane.trusted)
+    found = {}
+    for call in calls:
+        values = [each for each in (*call.args, *call.kwargs.values()) if not _has_no_identity(each)]
+        if (
+            values
+            and (reference or not is_submitted_call(call.cfg))
+            and (is_shared() or not call.takes_any_arguments)
+        ):
+            arguments = Arguments.of(values)
+            if arguments.is_faithful or (reference and is_shared() and not arguments.has_device):
+                with contextlib.suppress(PackError):
+                    wire.pack_apart(values, split=Split(lambda: True))
+                    found[call] = arguments
+    return found
 
 
 def _body(call: Thunk) -> Callable[..., Any]:
@@ -104,11 +146,13 @@ def _body(call: Thunk) -> Callable[..., Any]:
 
 
 class _Calls:
-    """The parcel of some calls, which have the same options."""
+    """The parcel of some calls. It `is_tangled`, and useless, if it has a part of an argument `on_wire`."""
 
     @without_collections()
-    def __init__(self, calls: Sequence[Thunk], plane: Plane | None, split: Split) -> None:
-        self.numbers = {call: n for n, call in enumerate(calls)}
+    def __init__(
+        self, calls: Sequence[Thunk], plane: Plane | None, split: Split, on_wire: Mapping[Thunk, Arguments]
+    ) -> None:
+        self._on_wire = on_wire
         self._split, self._plane, self._first = split, plane, calls[0]
         shell = notebook_shell()
         self._light = getattr(getattr(shell, "_lakeshore_session", None), "light", None)
@@ -120,9 +164,19 @@ class _Calls:
         self._table = table = Table(namespace, shares_files=is_local)
         table.is_for_ranks = bool(calls[0].options.ranks)
         strings = {each for call in calls for each in call.arguments() if type(each) is str}
+        strings.update(*(each.texts for each in on_wire.values()))
         hidden = getattr(shell, "user_ns_hidden", {})
         self._collector = collector = CallCollector(table, hidden, dict(self._roots.values()), strings)
         collector.collect(collector.code, (), self._settings())
+        objects = (
+            [obj for probe in collector.packer.probes.values() for _, obj in probe.seen.values()]
+            if on_wire
+            else []
+        )
+        ids = Arguments(set().union(*(each.mutable for each in on_wire.values())), [])
+        self.is_tangled = ids.share_with(objects)
+        if self.is_tangled:
+            return
         parcel = collector.packer.pack(last={name for name, _ in self._roots.values()})
         self._check(calls, is_far=not is_local and host_of(plane).placement() is not None)
         lending.lend(table.numbers)
@@ -138,7 +192,7 @@ class _Calls:
     def _places_of(self, call: Thunk) -> dict[str, str]:
         """Give a name to the function, and to each argument that does not stay in the envelope."""
         values: dict[str, Any] = {FUNCTION: _body(call)}
-        if not call.has_wire_arguments(self._plane):
+        if call not in self._on_wire:
             named = [*enumerate(call.args), *((f"={key}", each) for key, each in call.kwargs.items())]
             values |= {str(place): each for place, each in named if not _has_no_identity(each)}
         roots = self._roots
@@ -278,7 +332,7 @@ class _Calls:
         split = self._split
         others = split.take()
         packed: Packed = b"".join(wire.pack_apart(value, split=split).whole())
-        least_bytes = _SHARED_BYTES if is_shared and len(self.numbers) > 1 else _SINGLE_BYTES
+        least_bytes = _SHARED_BYTES if is_shared and len(self._places) > 1 else _SINGLE_BYTES
         if len(packed) > least_bytes and split.is_possible():
             packed = split.add(Source.of(packed), value)
         parts, split.parts = split.take(), others
@@ -308,9 +362,8 @@ class _Calls:
             fields["keys"] = file
         return fields
 
-    def describe(self, call: Thunk, reference: Mapping[str, Any] | None, id: str) -> Described:
+    def describe(self, call: Thunk, number: int, reference: Mapping[str, Any] | None, id: str) -> Described:
         """Return one of the calls, and add its content to the split."""
-        number = self.numbers[call]
         places = self._places[number]
         for n in self._needs[number]:
             if n not in self._stored_records:
@@ -352,7 +405,8 @@ class _Calls:
             cfg["shown"] = [wire.pack(list(map(self._shown, call.args))), wire.pack(shown_kwargs)]
         if is_submitted_call(call.cfg):
             cfg["fingerprint"] = self._fingerprint(call, places, args, kwargs)
-        return Described(fn, args, kwargs, cfg, self._resume() if call.options.resume else None)
+        resume = resume_option(self._plane, fn["kind"], self._sources) if call.options.resume else None
+        return Described(fn, args, kwargs, cfg, resume)
 
     def _function_fields(self, call: Thunk) -> dict[str, Any]:
         body = _body(call)
@@ -404,10 +458,12 @@ class _Calls:
         files = cfg["files"].identity()["files"] if "files" in cfg else None
         return blake3(repr([values, sources, files, environment.digest()]).encode()).digest(16)
 
-    def _resume(self) -> Resume:
-        store = None if self._plane is None else capabilities(self._plane).path
-        stores = [] if store is None else [str(store)]
-        return Resume(kind="", every=settings.snapshot_every(), sources=self._sources, store=stores)
+
+def resume_option(plane: Plane | None, kind: str, sources: dict[str, str]) -> Resume:
+    """Return how a call of this `kind` resumes. A worker adds save points to its `sources`."""
+    store = None if plane is None else capabilities(plane).path
+    stores = [] if store is None else [str(store)]
+    return Resume(kind=kind, every=settings.snapshot_every(), sources=sources, store=stores)
 
 
 def _is_input(name: str) -> bool:

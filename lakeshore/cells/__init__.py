@@ -3,7 +3,7 @@
 All three products use these parts:
 
 - `parcel`, `pickling`, `bulks`, `opened` and `clients` store variables, and `updates` applies their changes.
-- `settings`, `call_settings` and `set_up` carry the state of libraries.
+- `settings` and `set_up` carry the state of libraries.
 - `module_state` and `own_modules` carry the state of the user's modules.
 - `resume` takes snapshots of running code, and continues from them.
 

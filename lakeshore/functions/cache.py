@@ -31,9 +31,9 @@ _BY_NAME: Final = (FunctionType, BuiltinFunctionType, ModuleType, type)
 
 
 class Known(NamedTuple):
-    """A description, which `is_call` if it was made for a job, and what it was made from."""
+    """A description, what it was made from and, for a plain call, what the function `uses`."""
 
-    is_call: bool
+    uses: Any
     described: dict[str, Any]
     functions: list[tuple[FunctionType, tuple[str, ...]]]  # with the globals that each one uses
     parts: list[Any]  # everything that they capture; the references prevent ids from being reused
@@ -54,9 +54,7 @@ def look_up(body: object) -> Known | None:
     return known if same else None
 
 
-def keep(
-    body: object, described: dict[str, Any], functions: Iterable[FunctionType], *, is_call: bool
-) -> None:
+def keep(body: object, described: dict[str, Any], functions: Iterable[FunctionType], uses: object) -> None:
     """Cache a description, unless the functions capture something whose changes cannot be detected."""
     if len(described["blob"]) > MOST_BYTES:
         return
@@ -65,7 +63,7 @@ def keep(
     if not used or used[0][0] is not body or not all(map(_is_fixed, parts)):
         return
     with _lock:
-        known = Known(is_call, described, used, parts, len(sys.modules))
+        known = Known(uses, described, used, parts, len(sys.modules))
         caching.remember(_known, id(body), known, most=MOST)
 
 

@@ -49,8 +49,6 @@ from lakeshore.functions.columns import Columns
 from lakeshore.functions.completions import COMPLETIONS, Completion, left_parts
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.library_modules import reduce_library_module
-from lakeshore.functions.project import running
-from lakeshore.functions.project.record import CHANGES, COPY
 from lakeshore.functions.reference import by_reference, goes_by_value
 from lakeshore.functions.separate import Entangled, SeparatingPickler
 from lakeshore.functions.source import Block, block_of, extra_globals, traveling_file
@@ -215,8 +213,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         kind = type(obj)
         if kind is markers.Deferred:
             return obj.reduced
-        if issubclass(kind, running.JobsModule):
-            return self._reduce_jobs_module(obj)
         if windows.IS_WINDOWS and (portable := windows.reduce(obj, may_be_unused=self._has_whole_module)):
             self.by_name_only = False
             return portable
@@ -315,14 +311,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         for name in (*build.hidden, *changed):
             self.leave(f"the current value of the compiled code's global variable `{name}`")
         return built_modules.reduce_member(build, member)
-
-    def _reduce_jobs_module(self, module: ModuleType) -> Any:
-        """Reduce a module whose class a running job has changed, like any other."""
-        self.used.add(module.__name__)
-        if is_installed(module) and not goes_by_value(module.__name__):
-            return engine.subimport, (module.__name__,)
-        self.by_name_only = False
-        return self._reduce_module(module)
 
     def framed(self, value: object) -> object:
         """Return what `apart` pickles for a value."""
@@ -621,17 +609,6 @@ make_module = new_module
 """Returns the module for one that a pickle has by value. `lakeshore.calls.earlier` replaces it."""
 
 
-def _make_module(name: str, names: dict[str, Any]) -> ModuleType:
-    """Create a module that a pickle has by value. In a job, a copy is the job's one module of that name."""
-    job = running.current()
-    if job is not None and COPY in names:
-        return job.copy(name, names)
-    if job is not None and name == CHANGES:
-        for module, values in names.items():
-            job.changes.setdefault(module, {}).update(values)
-    return make_module(name, names)
-
-
 class Unpickler(windows.Unpickler):
     """Creates each by-value class afresh, whereas cloudpickle would find and modify an existing class.
 
@@ -658,7 +635,7 @@ class Unpickler(windows.Unpickler):
             "_make_skeleton_enum": self._make_enum,
             "_make_typevar": lambda *args: engine._make_typevar(*args[:5], None),
             "subimport": _import_listed,
-            "dynamic_subimport": engine.dynamic_subimport if trial else _make_module,
+            "dynamic_subimport": engine.dynamic_subimport if trial else make_module,
         }
 
     def forget(self) -> None:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from lakeshore.base.processes.identity import this_process
 from lakeshore.wire.parcel_calls import Environment
+
+if TYPE_CHECKING:
+    from lakeshore.functions.project.bundle import ModuleSource
 
 
 @dataclass
@@ -19,6 +23,7 @@ class _OfJob:
     kernel: str = ""
     environment: Environment | None = None
     imports: list[str] = field(default_factory=list)
+    modules: Mapping[str, ModuleSource] = field(default_factory=dict)
     main: ModuleType | None = None
 
 

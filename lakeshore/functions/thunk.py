@@ -2,47 +2,27 @@
 
 from __future__ import annotations
 
-import builtins
 import contextlib
 import copyreg
 import difflib
 import inspect
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, fields, replace
-from pathlib import Path
-from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Unpack, cast
 from weakref import WeakKeyDictionary
 
-from lakeshore.base import hooks
-from lakeshore.base.warning import warn_user
-from lakeshore.context import active_context
-from lakeshore.errors import PackError, TransportError
-from lakeshore.functions import submitter, uses
-from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.deferred import has_lazy_annotations, without_annotations
 from lakeshore.functions.job_name import JobName
-from lakeshore.functions.logs import logging_setup
-from lakeshore.functions.reference import by_reference, with_code
-from lakeshore.functions.source import kind_of, label_of, signature_of
+from lakeshore.functions.source import label_of, signature_of
 from lakeshore.ids import new_id
-from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, check_id, check_name, check_number, check_tags
-from lakeshore.planes.hosted import host_of
-from lakeshore.planes.place import working_folder
-from lakeshore.wire import Envelope, ResultOf, pack, pack_apart
+from lakeshore.wire import Envelope, ResultOf
 from lakeshore.wire.codecs import given_results
 from lakeshore.wire.content import Split
-from lakeshore.wire.envelope import ACCEPTS
-from lakeshore.wire.origin import is_submitted_call
-from lakeshore.wire.ranks import check_ranks, on_ranks
-from lakeshore.wire.resumable import Resume, resuming
-from lakeshore.wire.versions import WIRE_VERSION
+from lakeshore.wire.ranks import check_ranks
 
 if TYPE_CHECKING:
-    from lakeshore.functions.project.needs import Needs
-    from lakeshore.shipping.manifest import FileOptions
     from lakeshore.wire.job_config import JobConfig
 
 MAX_RETRIES = 100
@@ -204,26 +184,6 @@ def _check_call(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[s
         raise TypeError(f"{label_of(fn)}(): {reason}. Its signature is {signature}.{hint}") from None
 
 
-def _check_resumable(fn: Callable[..., Any]) -> None:
-    """Raise `TransportError` for a function of which no snapshot can be taken."""
-    if kind_of(fn) in ("async", "asyncgen"):
-        raise TransportError(
-            f"{label_of(fn)}() is async, so it cannot resume from snapshots. Submit it without resume, and "
-            "save its progress with run.checkpoint."
-        )
-
-
-class Described(NamedTuple):
-    """A call as a parcel: the envelope's `fn`, the arguments that stay outside, and further options."""
-
-    fn: dict[str, Any]
-    args: list[Any]
-    kwargs: dict[str, Any]
-    cfg: dict[str, Any]
-    resume: Resume | None
-
-
-_NO_ARGS, _NO_KWARGS = pack([]), pack({})
 _MOST_ORIGINALS = 8
 """How many of its originals a copied call remembers. The limit keeps a loop of `after` calls linear."""
 
@@ -256,7 +216,6 @@ class Thunk:
         "_id",
         "_name",
         "_originals",
-        "_shared",
         "args",
         "fn",
         "kwargs",
@@ -277,7 +236,6 @@ class Thunk:
                 "thunk(f, 3)"
             )
         self.fn, self.args, self.kwargs, self.options = fn, args, dict(kwargs or {}), options
-        self._shared: list[Any] | None = None
         self._id: str | None = None
         self._name: JobName | None = None
         self._after: tuple[JobName, ...] = ()
@@ -405,7 +363,7 @@ class Thunk:
             setattr(call, name, getattr(self, name))
         if hasattr(self, "__dict__"):
             vars(call).update(vars(self))
-        call._shared = call._id = call._name = None
+        call._id = call._name = None
         call._originals = (self, *self._originals[:_MOST_ORIGINALS])
         return call
 
@@ -441,11 +399,6 @@ class Thunk:
             self._name.id = id
         return id
 
-    def sharing(self, shared: list[Any]) -> Thunk:
-        """Return this call. Calls that are given the same `shared` list serialize their function once."""
-        self._shared = shared
-        return self
-
     @property
     def cfg(self) -> JobConfig:
         """The entries of `with_cfg`. For internal use."""
@@ -456,22 +409,19 @@ class Thunk:
         """What identifies the executor that the call belongs to, if any. For internal use."""
         return ""
 
-    def with_later(self, batch: Mapping[Any, Any]) -> Sequence[Thunk]:
-        """Return this call, and those of a batch that can share its parcel. For internal use."""
-        calls: Sequence[Thunk] = batch.get(Thunk, ())
-        return calls[calls.index(self) :] if self in calls else [self]
+    @property
+    def takes_any_arguments(self) -> bool:
+        """Whether this call is a result of `with_any_arguments`. For internal use."""
+        return self._any_arguments
 
-    def has_wire_arguments(self, plane: Plane | None) -> bool:
-        """Return whether all arguments stay in the envelope, for workers that refuse pickles."""
-        from lakeshore.functions.pooled import needs_pickle
+    def arguments(self) -> list[Any]:
+        """Return the values that the function is called with. For internal use."""
+        return [*self.args, *self.kwargs.values()]
 
-        if plane is None or by_reference(self.fn) is None or plane.trusted:
-            return False
-        try:
-            pack_apart(self._arguments(), split=Split(lambda: True))
-        except PackError:
-            return False
-        return not needs_pickle(self._arguments())
+    def parameters(self) -> list[str] | None:
+        """Return the names of the function's positional parameters, if they are known. For internal use."""
+        known = _signature(self.fn)
+        return None if known is None else known.names
 
     def __envelope__(
         self,
@@ -488,7 +438,8 @@ class Thunk:
         Parameters
         ----------
         shared : dict, optional
-            A cache for one batch, so that calls of the same function serialize it only once.
+            A cache for one batch, so that calls of the same function serialize it only once. The entry
+            `CALLS` may list the calls of the batch, which can then share a parcel.
         split : Split, optional
             Collects the large parts of the arguments and of the captured values.
 
@@ -500,269 +451,11 @@ class Thunk:
         CaptureError, TransportError
             If the function cannot be serialized.
         """
-        # This loads cloudpickle, which `@udf` does not need.
-        from lakeshore.functions.project import sending
+        from lakeshore.functions.envelopes import (
+            Builder,  # this loads cloudpickle, which `@udf` does not need
+        )
 
-        fn, limit, cfg = self.fn, self.options.capture_limit, self.options.cfg()
-        transport = self.options.transport or "auto"
-        if self.options.resume:
-            _check_resumable(fn)
-        if is_submitted_call(self._cfg):
-            return self._as_parcel(id, plane, key, parent, {} if shared is None else shared, split)
-        has_project = "process" not in self._cfg  # a `run` cell has its own modules and settings
-        strings = sending.names_in([*self.args, *self.kwargs.values()]) if has_project else None
-        known = self._shared if shared is None else self._known_in(shared, strings)
-        if strings and shared is None:  # the other calls may name other modules
-            known = None
-        batch = {} if shared is None else shared
-        refused: PackError | None = None
-        if split is not None:
-            split.label = lambda _: f"the data of {self.options.name or label_of(fn)}"
-        try:
-            packed = pack_apart(list(self.args), at="args", split=split)
-            args = cast("bytes", packed) if packed.leaves else packed.data
-            kwargs = (
-                b"".join(pack_apart(self.kwargs, at="kwargs", split=split).whole())
-                if self.kwargs
-                else _NO_KWARGS
-            )
-        except PackError as error:
-            refused = error
-        if refused is not None:  # outside the handler, so that errors raised here are not chained to it
-            may_pickle = transport == "pickle" or (transport == "auto" and self._any_arguments)
-            if not may_pickle and by_reference(fn, force=transport == "ref") is not None:
-                raise PackError(
-                    f"{refused}. The worker imports {label_of(fn)}() by name, so neither the function "
-                    "nor its arguments are pickled. To pickle both, use transport='pickle'."
-                )
-            args, kwargs, code, setup = _NO_ARGS, _NO_KWARGS, None, logging_setup()
-            if split is not None:
-                split.take()  # discard the parts of the arguments that were packed before the error
-            described = sending.describe(
-                fn,
-                strings,
-                transport=transport,
-                capture_limit=limit,
-                args=self.args,
-                kwargs=self.kwargs,
-                split=split,
-                plane=plane,
-            )
-            from lakeshore.functions.results import shown  # loads cloudpickle, too
-
-            shown_args = [shown(value) for value in self.args]
-            shown_kwargs = {name: shown(value) for name, value in self.kwargs.items()}
-            if "clients" in described and described["clients"]["has_keys"]:
-                shown_args = [hooks.without_keys(value) for value in shown_args]
-                shown_kwargs = {name: hooks.without_keys(each) for name, each in shown_kwargs.items()}
-            cfg["shown"] = [pack(shown_args), pack(shown_kwargs)]
-        elif known:
-            described, code, setup, parts = known[0]
-            if parts and split is not None:
-                split.parts |= parts
-        else:
-            pushed, setup = None, logging_setup()
-            remote = None if plane is None or transport == "pickle" else capabilities(plane).remote
-            if remote is not None and (transport == "ref" or not sending.needs_owners_folder(fn, remote)):
-                pushed = with_code(fn, remote, force=transport == "ref")
-            if pushed is None:
-                described = sending.describe(
-                    fn, strings, transport=transport, capture_limit=limit, split=split, plane=plane
-                )
-                code = None
-            else:
-                reference, code = pushed
-                described = reference if transport == "ref" else sending.beyond_git_tree(reference)
-            if known is not None:
-                parts = split and {name: split.parts[name] for name in described.get("content", ())}
-                known.append((described, code, setup, parts))
-        described = self._with_uses(described, batch, has_code=code is not None)
-        if self.options.ranks:
-            from lakeshore.functions import fixed_ranks  # few jobs have ranks
-
-            if described["kind"] != "ref":  # otherwise each rank imports the module
-                fixed_ranks.check_function(fn)
-            described = on_ranks(described, self.options.ranks)
-            states = hooks.seeded_states()
-            if states and described["rank_kind"] != "ref" and fixed_ranks.is_seeded_by_rank(fn):
-                warn_user(
-                    "the seed depends on RANK, but it was set before the ranks exist, so they start without "
-                    "a seed. Set it inside the function"
-                )
-            elif states:
-                cfg["random_states"] = pack(states)
-        if self.options.resume:
-            from lakeshore.functions.resumable import with_resume  # few jobs resume
-
-            described = with_resume(described, fn, plane, batch)
-        if self.args and (signature := _signature(fn)) is not None:
-            cfg["params"] = signature.names[: len(self.args)]
-        if code is not None:
-            cfg["code"] = code
-        if setup is not None:
-            cfg["logging"] = setup
-        cfg.update(self._cfg)
-        if has_project:
-            needs = self._needs_beyond(described.get("needs"))
-            call = sending.Call(self.fn, self._arguments, needs, cfg)
-            described = sending.with_project(described, call, plane, split, batch)
-        return self._finished(id, described, args, kwargs, cfg, plane, key, parent, shared, split)
-
-    def _as_parcel(
-        self,
-        id: str,
-        plane: Plane | None,
-        key: str | None,
-        parent: str | None,
-        batch: dict[Any, Any],
-        split: Split | None,
-    ) -> Envelope:
-        cfg = self.options.cfg()
-        transport = self.options.transport or "auto"
-        reference = None if transport == "pickle" else by_reference(self.fn)
-        remote = None if plane is None or transport == "pickle" else capabilities(plane).remote
-        if remote is not None:
-            from lakeshore.functions.project import sending
-
-            if (with_code, self.fn.__class__, builtins.id(self.fn)) not in batch:
-                pushed = (
-                    None
-                    if sending.needs_owners_folder(self.fn, remote)
-                    else with_code(self.fn, remote, force=False)
-                )
-                batch[with_code, self.fn.__class__, builtins.id(self.fn)] = pushed
-            if pushed := batch[with_code, self.fn.__class__, builtins.id(self.fn)]:
-                reference, cfg["code"] = pushed
-        made: Described = hooks.describe_parcel(self, reference, id, plane, split, batch)
-        args = b"".join(pack_apart(made.args, at="args", split=split).whole())
-        kwargs = b"".join(pack_apart(made.kwargs, at="kwargs", split=split).whole())
-        described = self._with_uses(made.fn, batch, has_code="code" in cfg)
-        if kernel := submitter.kernel():
-            described = {**described, "kernel": kernel}
-        if self.options.ranks:
-            from lakeshore.functions import fixed_ranks  # few jobs have ranks
-
-            if described["kind"] != "ref":  # otherwise each rank imports the module
-                fixed_ranks.check_function(self.fn)
-            described = on_ranks(described, self.options.ranks)
-        if made.resume is not None:
-            described = resuming(described, made.resume | {"kind": described["kind"]})
-        if self.args and (signature := _signature(self.fn)) is not None:
-            cfg["params"] = signature.names[: len(self.args)]
-        if (setup := logging_setup()) is not None:
-            cfg["logging"] = setup
-        cfg.update(cast("JobConfig", made.cfg) | self._cfg)
-        return self._finished(id, described, args, kwargs, cfg, plane, key, parent, batch, split)
-
-    def _finished(
-        self,
-        id: str,
-        described: dict[str, Any],
-        args: bytes,
-        kwargs: bytes,
-        cfg: JobConfig,
-        plane: Plane | None,
-        key: str | None,
-        parent: str | None,
-        shared: dict[Any, Any] | None,
-        split: Split | None,
-    ) -> Envelope:
-        has_clients = "clients" in described
-        placement = None if plane is None else host_of(plane).placement()
-        if placement is not None:
-            cfg["origin"] = {"folder": working_folder(), **cfg.get("origin", {}), **placement}
-            files = self._file_options(cfg["origin"]["folder"], plane, shared, split, has_clients)
-            cfg.update(cast("JobConfig", files))
-        elif plane is not None and hasattr(plane, "token_user"):
-            cfg.update(self._standby_options(plane, shared, split, has_clients))
-        context = active_context()
-        prefix = "" if context is None else context.prefix
-        if parent is None and context is not None:
-            parent = context.invocation_id
-        content = () if split is None else tuple(split.parts)
-        if "holds" in cfg:  # content that is already stored, and that the job opens by name
-            content = tuple(dict.fromkeys([*content, *cfg.pop("holds")]))
-        return Envelope(id, described, args, kwargs, prefix, key, cfg, parent, WIRE_VERSION, content, ACCEPTS)
-
-    def _standby_options(
-        self, plane: Plane, batch: dict[Any, Any] | None, split: Split | None, has_clients: bool
-    ) -> JobConfig:
-        """Return the options that send the files of a job with an owner. See `lakeshore.shipping.standby`."""
-        from lakeshore.shipping import standby  # only a submit to a control plane needs it
-
-        if (shipment := self._cfg.get("standby")) is not None:  # of a cell or a notebook
-            options: JobConfig = {"files": shipment.option(split), "standby": shipment.standby_option()}
-            return options | cast("JobConfig", shipment.own_workers_option())
-        folder = working_folder() if standby.is_needed(plane) else None
-        if folder is None:
-            return {}
-        files = cast("JobConfig", self._file_options(folder, plane, batch, split, has_clients))
-        return files | {"standby": standby.option_for(folder, "function")}
-
-    def _file_options(
-        self,
-        folder: str | None,
-        plane: Plane | None,
-        batch: dict[Any, Any] | None,
-        split: Split | None,
-        has_clients: bool,
-    ) -> FileOptions:
-        """Return the options that send the call's files and modules from `folder` to a host."""
-        # Only a submit to a host needs these modules.
-        from lakeshore.shipping.call_files import CallFiles
-        from lakeshore.shipping.shipment import Shipment
-
-        shipment = self._cfg.get("files")
-        if isinstance(shipment, Shipment):  # of a cell or a notebook
-            return {"files": shipment.option(split)}
-        if folder is None:
-            return {}
-        if batch is None:
-            batch = {}
-        key = (CallFiles, id(self.fn), folder)
-        if key not in batch:
-            batch[key] = CallFiles(Path(folder), self.fn, plane, warn_user)
-        files: CallFiles = batch[key]
-        arguments = self._arguments()
-        opened = hooks.opened_files([self.fn, *arguments]) if has_clients else []
-        return files.options([*arguments, *opened], split)
-
-    def _needs_beyond(self, of_function: Needs | None) -> Needs | None:
-        """Return what the call needs from the user's project, given what its function does."""
-        return of_function
-
-    def arguments(self) -> list[Any]:
-        """Return the values that the function is called with. For internal use."""
-        return self._arguments()
-
-    def _arguments(self) -> list[Any]:
-        """Return the values that the function is called with, which may name files."""
-        return [*self.args, *self.kwargs.values()]
-
-    def _with_uses(
-        self, described: dict[str, Any], batch: dict[Any, Any], *, has_code: bool
-    ) -> dict[str, Any]:
-        """Replace the ``modules`` of a serialized function with the packages that the call uses."""
-        modules = described.get("modules", ())
-        if described["kind"] == "ref":
-            body = self.fn.fn if isinstance(self.fn, BodyWrapper) else self.fn
-            modules = set() if has_code else uses.installed([described["module"]])
-            if type(body) is FunctionType and (has_code or uses.third_party([described["module"]])):
-                modules |= uses.imports_of(body.__code__)
-        decoders = uses.codec_modules((*self.args, *self.kwargs.values()))
-        if not (modules or decoders):
-            return described
-        rest = {name: value for name, value in described.items() if name != "modules"}
-        key = (frozenset(modules), frozenset(decoders))
-        if key not in batch:
-            batch[key] = uses.packages_of(modules, decoders)
-        packages = batch[key]
-        return {**rest, "uses": packages} if packages else rest
-
-    def _known_in(self, batch: dict[Any, tuple[Any, list[Any]]], strings: object) -> list[Any]:
-        """Return the list that the calls of this function share in a batch."""
-        key = (id(self.fn), self.options.transport, self.options.capture_limit, strings)
-        return batch.setdefault(key, (self.fn, []))[1]  # keep `fn` alive, so that its id is not reused
+        return Builder(self, plane, {} if shared is None else shared, split).envelope(id, key, parent)
 
 
 def name_of(job: str | Thunk) -> JobName:

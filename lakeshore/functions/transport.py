@@ -9,22 +9,15 @@ from __future__ import annotations
 import functools
 import hashlib
 import io
-import itertools
-import os
 import pickle
 import platform
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
-from weakref import WeakKeyDictionary, WeakSet
 
 import cloudpickle
 
-from lakeshore.analysis.editable import is_editable
-from lakeshore.analysis.modules import is_users_module
-from lakeshore.base import hooks
-from lakeshore.base.patching import Assigned
 from lakeshore.base.text import nearest
 from lakeshore.base.text import size as shown_size
 from lakeshore.base.warning import warn_user
@@ -38,7 +31,7 @@ from lakeshore.errors import (
     RuntimeMismatch,
     TransportError,
 )
-from lakeshore.functions import cache, capture, process_objects, uses
+from lakeshore.functions import cache, capture, uses
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.deferred import annotation_state, generic_state
 from lakeshore.functions.pickler import (
@@ -51,7 +44,7 @@ from lakeshore.functions.pickler import (
     size_of,
     try_load,
 )
-from lakeshore.functions.project import running, surroundings
+from lakeshore.functions.plain import NeedsParcel, PlainPickler, Uses
 from lakeshore.functions.project.mentions import is_self_contained
 from lakeshore.functions.reference import by_reference, from_registry, resolve_mounted, resolve_reference
 from lakeshore.functions.source import Block, label_of, qualname_of, register_lines, source_text, where
@@ -63,17 +56,13 @@ from lakeshore.wire.large import LARGE, Source
 from lakeshore.wire.pieces import Assembled, is_plain_recipe, names_in
 
 if TYPE_CHECKING:
-    from lakeshore.planes.contract import Plane
     from lakeshore.shipping.git_trees.mount import Mount
 
 __all__ = ["capture_report", "describe", "resolve"]
 
 WARN_BYTES = 1 << 20
 _IN_PARTS = "pickle in parts"
-"""The `kind` of a pickle that has separate containers, or the recipes of clients."""
-
-_named_parts: WeakKeyDictionary[Split, set[str]] = WeakKeyDictionary()
-_with_keys: WeakSet[Split] = WeakSet()
+"""The `kind` of a pickle that has separate containers."""
 
 RUNTIME = {
     "python": platform.python_version(),
@@ -84,6 +73,26 @@ RUNTIME = {
 }
 
 
+def reference_to(fn: Callable[..., Any], *, is_required: bool) -> dict[str, Any] | None:
+    """Return the envelope's `fn` field for a function that every worker can import, or else None.
+
+    That holds if its module is installed, and was not edited since the import.
+
+    Raises
+    ------
+    TransportError
+        If a reference `is_required`, and the function cannot be imported by name.
+    """
+    reference = by_reference(fn, force=is_required)
+    if reference is None and is_required:
+        raise TransportError(
+            f"cannot send {label_of(fn)}() by reference (as a name to import), because a worker cannot "
+            "import this function. Move the function to the top level of a module, or use "
+            "transport='pickle'."
+        )
+    return reference
+
+
 def describe(
     fn: Callable[..., Any],
     *,
@@ -92,77 +101,80 @@ def describe(
     args: Sequence[Any] = (),
     kwargs: Mapping[str, Any] | None = None,
     split: Split | None = None,
-    strings: frozenset[str] | None = None,
-    plane: Plane | None = None,
 ) -> dict[str, Any]:
-    """Serialize a function and return the envelope's `fn` field.
+    """Return the `fn` field for a function, even if a job of it would need a parcel. See `by_value`.
 
-    Parameters
-    ----------
-    transport : {"auto", "ref", "pickle"}
-        "ref" sends the module and name, and "pickle" sends the function by value. "auto" uses a reference if
-        every worker can import the function: its module is installed and was not edited since the import.
-    capture_limit : int, optional
-        The maximum size of a by-value function in bytes, or None for no limit.
-    args, kwargs
-        Arguments to bind to the function and include in its pickle.
-    split : Split, optional
-        Collects the pickle's large buffers, and the pickle itself if it is large. The ``content`` entry of
-        the result lists their names.
-    strings : frozenset of str, optional
-        For the call of a job, `needs.names_in` its other arguments. The result then has the call's `Needs`
-        under ``needs``, if there are any. The caller must replace that entry.
-    plane : Plane, optional
-        The plane of that job. In a notebook, the call may then have clients, as a ``run`` cell may.
+    `transport` is "ref" for the module and the name, "pickle" for the value, or "auto".
+    """
+    if transport == "ref" or (transport == "auto" and not args and not kwargs):
+        reference = reference_to(fn, is_required=transport == "ref")
+        if reference is not None:
+            return reference
+    described, _ = by_value(fn, args, kwargs or {}, Pickler, capture_limit, split)
+    return described
+
+
+def by_value(
+    fn: Callable[..., Any],
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    kind: type[Pickler],
+    limit: int | None,
+    split: Split | None,
+) -> tuple[dict[str, Any], Uses]:
+    """Pickle a function with some arguments. Return the envelope's `fn` field, and what the call uses.
+
+    `split` collects the pickle's large buffers, and the pickle itself if it is large. The ``content`` entry
+    of the field lists their names.
 
     Raises
     ------
-    TransportError
-        If `transport` is "ref" and the function cannot be imported by name.
+    NeedsParcel
+        If the `kind` is a `PlainPickler`, and that is not enough for the call.
     CaptureError
-        If the function captures a value that cannot be pickled or unpickled, or exceeds `capture_limit`.
+        If the function captures a value that cannot be pickled or unpickled, or more than `limit` bytes.
     """
-    kwargs = kwargs or {}
-    if transport == "ref" or (transport == "auto" and not args and not kwargs):
-        reference = by_reference(fn, force=transport == "ref")
-        if reference is not None and (strings is None or transport == "ref"):
-            return reference
-        if reference is not None and strings is not None:
-            reference = with_needs(reference, strings)
-            if plane is None or not _changes_client(reference):
-                return reference
-        if transport == "ref":
-            raise TransportError(
-                f"cannot send {label_of(fn)}() by reference (as a name to import), because a worker cannot "
-                "import this function. Move the function to the top level of a module, or use "
-                "transport='pickle'."
-            )
     body = fn.fn if isinstance(fn, BodyWrapper) else fn
-    is_plain = (
-        capture_limit is None and not args and not kwargs and not strings and type(body) is FunctionType
-    )
-    known = cache.look_up(body) if is_plain else None
-    if known is not None and known.is_call == (strings is not None):
-        return known.described
-    source, qualname, place = source_text(body), qualname_of(fn), where(body)
-    is_complete = not args and not kwargs and is_self_contained(body) and capture.travels(body)
-    has_project = strings is not None and not is_complete
-    call = _Call(body, args, kwargs, label_of(fn), capture_limit, split, plane)
-    pickler, blob, buffers, is_full, clients = call.pickled(strings if has_project else None)
+    is_plain = issubclass(kind, PlainPickler)
+    may_cache = limit is None and not args and not kwargs and type(body) is FunctionType
+    known = cache.look_up(body) if may_cache else None
+    if known is not None and (known.uses is not None) == is_plain:
+        return known.described, known.uses or Uses()
+    file = SmallFile()
+    pickler = kind(file, label_of(fn), splits=None if split is None else split.is_possible)
+    call = functools.partial(body, *args, **kwargs) if args or kwargs else body
+    try:
+        pickler, blob, buffers = pickler.apart(call, file, None if split is None else split.pickles)
+    except PlaneUnavailable:  # from asking the plane whether it stores content
+        raise
+    except Exception as error:  # a user's object may raise anything when pickled
+        if is_plain:  # a parcel can have clients, locks and modules, and otherwise it explains the error
+            raise NeedsParcel from None
+        raise refusal(body, args, kwargs, pickler.last, error, _fails) from error
+    used = pickler.uses() if isinstance(pickler, PlainPickler) else Uses()
+    if is_plain and pickler.left_behind:
+        raise NeedsParcel
+    used.check()  # before the trial, which may open a client
+    # Loading large data takes long, so a batch tries only its first call with these modules.
+    trial = frozenset(pickler.used)
+    if pickler.risky and not (file.is_full and split is not None and trial in split.trials):
+        try:
+            try_load(blob, buffers)
+        except Exception as error:  # or when unpickled
+            raise refusal(body, args, kwargs, None, error, _fails) from error
+        if split is not None:
+            split.trials.add(trial)
     size = len(blob) + sum(view.nbytes for view in buffers)
-    is_split = is_full or (size >= LARGE and split is not None and split.is_possible())
-    if size > WARN_BYTES and not is_split:
-        check_size(body, args, kwargs, size, capture_limit)
-    needs = pickler.result() if has_project else None
+    is_split = file.is_full or (size >= LARGE and split is not None and split.is_possible())
+    if size > (limit or size) or (size > WARN_BYTES and not is_split):
+        check_size(body, args, kwargs, size, limit)
     warn_of_undefined(pickler.functions)
-    _warn_of_left_parts(pickler, split)
-    _warn_of_environment(pickler)
     described: dict[str, Any] = {
-        "kind": _IN_PARTS if is_full else "pickle",
+        "kind": _IN_PARTS if file.is_full else "pickle",
         **_stored(blob, buffers, split if is_split else None),
-        "source": source,
-        "qualname": qualname,
-        "where": place,
+        "source": source_text(body),
+        "qualname": qualname_of(fn),
+        "where": where(body),
         "runtime": dict(RUNTIME),
     }
     imports = (uses.imports_of(function.__code__) for function in pickler.functions)
@@ -172,13 +184,9 @@ def describe(
         described["sources"] = list(map(list, pickler.blocks.values()))
     if args or kwargs:
         described["bound"] = True
-    if clients is not None:
-        described["clients"] = clients
-    if needs is not None:
-        described["needs"] = needs
-    if is_plain and pickler.by_name_only and not is_split and (needs is None or needs.is_lasting):
-        cache.keep(body, described, pickler.functions, is_call=strings is not None)
-    return described
+    if may_cache and pickler.by_name_only and not is_split:
+        cache.keep(body, described, pickler.functions, used if is_plain else None)
+    return described, used
 
 
 def warn_of_undefined(functions: Sequence[FunctionType]) -> None:
@@ -186,178 +194,6 @@ def warn_of_undefined(functions: Sequence[FunctionType]) -> None:
     for name in capture.undefined(functions):
         place = f"{capture.line_of(name)}: {name.name!r} is not defined, so the job will fail at this line"
         warn_user(f"{place}.{nearest(name.name, name.user.__globals__)}", capture.UndefinedNameWarning)
-
-
-def _warn_of_left_parts(pickler: Pickler, split: Split | None) -> None:
-    """Name the parts that the pickle of a call lacks, once for each batch."""
-    labels = frozenset(pickler.left_behind)
-    if not labels:
-        return
-    from lakeshore.queues.differences import EnvironmentWarning  # a worker does not need it
-
-    named = set() if split is None else _named_parts.setdefault(split, set())
-    for label in sorted(labels - named):
-        warn_user(f"{label} cannot be pickled, so the job lacks it", EnvironmentWarning)
-    named |= labels
-
-
-def _warn_of_environment(pickler: Pickler) -> None:
-    """Say so if the pickle of a call has a copy of the environment with credentials."""
-    if id(type(os.environ)) in pickler._accepted and process_objects.has_credentials():
-        from lakeshore.queues.differences import EnvironmentWarning  # a worker does not need it
-
-        warn_user(
-            "the job stores a copy of `os.environ`, which may contain credentials. Write `os.environ` in the "
-            "job's function to use the job's own variables, or pass only the values that it needs",
-            EnvironmentWarning,
-        )
-
-
-def with_needs(reference: dict[str, Any], strings: frozenset[str]) -> dict[str, Any]:
-    """Add the `Needs` to a reference. It stays one, for workers that refuse pickles."""
-    if not strings and not is_editable(reference["module"]) and not is_users_module(reference["module"]):
-        return reference
-    from lakeshore.functions.project.call_pickler import needs_of_module  # a worker does not need it
-
-    return {**reference, "needs": needs_of_module(reference["module"], strings)}
-
-
-def _changes_client(reference: Mapping[str, Any]) -> bool:
-    """Return whether the changes to a module may have a client's credential. Only a pickle can hide that."""
-    changes = reference["needs"].fields.get("changes") if "needs" in reference else None
-    return changes is not None and _is_of_notebook() and hooks.names_client(changes)
-
-
-class _Pickled(NamedTuple):
-    """A call's pickle. `clients` is the envelope's field of that name, if the call needs one."""
-
-    pickler: Any
-    blob: bytes
-    buffers: list[memoryview]
-    is_full: bool
-    clients: Any = None
-
-
-class _Unpicklable(CaptureError):
-    """One manner of pickling has failed. Explaining that takes long, so it waits until all have failed."""
-
-    def __init__(self, culprit: object, error: Exception, make: Callable[..., Pickler] = Pickler) -> None:
-        super().__init__()
-        self.culprit = culprit
-        self.error = error
-        self.make = make
-
-
-class _Call(NamedTuple):
-    """A function with the arguments that are pickled together with it. Only a job has a `plane`."""
-
-    body: Callable[..., Any]
-    args: Sequence[Any]
-    kwargs: Mapping[str, Any]
-    label: str
-    limit: int | None
-    split: Split | None
-    plane: Plane | None
-
-    def pickled(self, strings: frozenset[str] | None) -> _Pickled:
-        """Pickle the call, with its project if it has `strings`. Check that it loads and is small enough."""
-        arguments = (*self.args, *self.kwargs.values())
-        is_of_notebook = self.plane is not None and _is_of_notebook()
-        places = process_objects.places_for(arguments) if is_of_notebook else None
-        try:
-            with Assigned(process_objects.of_call, places):
-                if strings is None:
-                    return self._checked(self._dumped(Pickler))
-                return self._with_project(strings)
-        except _Unpicklable as failure:
-            refusal = _capture_error(self.body, self.args, self.kwargs, failure)
-            cause = failure.error
-        raise refusal from cause
-
-    def _with_project(self, strings: frozenset[str]) -> _Pickled:
-        """Pickle the call in the first manner that works."""
-        from lakeshore.functions.project.call_pickler import MANNERS, CallPickler  # as above
-
-        kind = getattr(type(self.body), "pickler_class", CallPickler)
-        may_have_clients = self.plane is not None and _is_of_notebook()
-        # The reducers of cells come second, since every release loads an ordinary pickle. A copy of a module
-        # has the notebook's clients, so it is still better than an import.
-        attempts = itertools.product((False, True) if may_have_clients else (False,), MANNERS)
-        failures: dict[bool, CaptureError] = {}
-        for has_reducers, manner in sorted(attempts, key=lambda each: each[1].imports_modules):
-            options: dict[str, Any] = {"strings": strings, "manner": manner}
-            try:
-                if has_reducers:
-                    return self._with_clients(kind, options, has_reducers=True)
-                pickled = self._dumped(functools.partial(kind, **options))
-                if may_have_clients and self._may_have_keys(pickled.pickler):
-                    return self._with_clients(kind, options, has_reducers=False)
-                return self._checked(pickled)
-            except CaptureError as failure:
-                failures.setdefault(has_reducers, failure)
-        raise failures[may_have_clients]
-
-    def _may_have_keys(self, pickler: Pickler) -> bool:
-        """Return whether a library has pickled its client itself, as Requests does with all its headers."""
-        if self.split is not None and self.split in _with_keys:
-            return True  # the pickler does not look into the containers that an earlier call has pickled
-        classes = [rules.kind for rules in pickler._accepted.values()]
-        return bool(classes) and hooks.may_have_keys(classes)
-
-    def _with_clients(self, kind: type[Pickler], options: dict[str, Any], *, has_reducers: bool) -> _Pickled:
-        """Pickle the call without the credentials of its clients."""
-        sender = hooks.client_sender(self.plane, capture.captured(self.body, self.args, self.kwargs))
-        copies_modules = not options["manner"].imports_modules
-        make = sender.pickler(kind, has_reducers=has_reducers, copies_modules=copies_modules)
-        pickled = self._dumped(functools.partial(make, **options))
-        if sender.finds_keys(pickled.pickler):
-            pickled = self._dumped(functools.partial(make, **options))
-        if sender.has_replaced and self.split is not None:
-            _with_keys.add(self.split)
-        if not (has_reducers or sender.has_replaced):
-            return self._checked(pickled)
-        return self._checked(pickled, is_slow=True)._replace(clients=sender.hand_over())
-
-    def _dumped(self, make: Callable[..., Pickler]) -> _Pickled:
-        body, args, kwargs, label, _, split, _ = self
-        file = SmallFile()
-        pickler = make(file, label, splits=None if split is None else split.is_possible)
-        call = functools.partial(body, *args, **kwargs) if args or kwargs else body
-        try:
-            pickler, blob, buffers = pickler.apart(call, file, None if split is None else split.pickles)
-        except PlaneUnavailable:  # from asking the plane whether it stores content
-            raise
-        except Exception as error:  # a user's object may raise anything when pickled
-            raise _Unpicklable(pickler.last, error, _alike(pickler)) from error
-        return _Pickled(pickler, blob, buffers, file.is_full)
-
-    def _checked(self, pickled: _Pickled, *, is_slow: bool = False) -> _Pickled:
-        """Return a pickle if it loads and is within the limit."""
-        pickler, blob, buffers, is_full, _ = pickled
-        split = self.split
-        # Loading large data or clients takes long, so a batch tries only its first call with these modules.
-        trial = frozenset(pickler.used)
-        if pickler.risky and not ((is_full or is_slow) and split is not None and trial in split.trials):
-            try:
-                try_load(blob, buffers)
-            except Exception as error:  # or when unpickled
-                raise _Unpicklable(None, error, _alike(pickler)) from error
-            if split is not None:
-                split.trials.add(trial)
-        size = len(blob) + sum(view.nbytes for view in buffers)
-        if self.limit is not None and size > self.limit:
-            check_size(self.body, self.args, self.kwargs, size, self.limit)
-        return pickled
-
-
-def _alike(pickler: Pickler) -> Callable[..., Pickler]:
-    """Return what creates a pickler that accepts the same objects, for the search for a culprit."""
-    return pickler.fresh if hasattr(pickler, "rules") else Pickler
-
-
-def _is_of_notebook() -> bool:
-    """Return whether a notebook or one of its jobs submits. Only they record how clients were created."""
-    return surroundings._notebook_shell() is not None or running.current() is not None
 
 
 def _stored(blob: bytes, buffers: list[memoryview], split: Split | None) -> dict[str, Any]:
@@ -407,23 +243,16 @@ def check_size(
     warn_user(f"{label} {takes}{names}. {fix}", capture.LargeCaptureWarning)
 
 
-def _capture_error(
-    fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], failure: _Unpicklable
-) -> CaptureError:
-    culprit, error = failure.culprit, failure.error
-
-    def fails(value: object) -> bool:
-        file = io.BytesIO()
-        pickler = failure.make(file, "")
-        try:
-            pickler.dump(value)
-            if pickler.risky:
-                try_load(file.getvalue())
-        except Exception:  # noqa: BLE001 - a user's object may raise anything
-            return True
-        return False
-
-    return refusal(fn, args, kwargs, culprit, error, fails)
+def _fails(value: object) -> bool:
+    file = io.BytesIO()
+    pickler = Pickler(file, "")
+    try:
+        pickler.dump(value)
+        if pickler.risky:
+            try_load(file.getvalue())
+    except Exception:  # noqa: BLE001 - a user's object may raise anything
+        return True
+    return False
 
 
 def refusal(

@@ -22,7 +22,6 @@ from lakeshore.analysis.modules import (
 from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.file_version import FileVersion
-from lakeshore.functions.project.running import JobsModule
 from lakeshore.inventory import Inventory, canonical, current_inventory, distributions_in
 from lakeshore.planes.requirements import Package
 from lakeshore.wire.registry import CODECS
@@ -36,7 +35,7 @@ _DEPTH: Final = 4
 def module_of(obj: object) -> str:
     """Return the name of the module that a pickle of this object refers to, or ""."""
     kind = type(obj)
-    if kind is ModuleType or issubclass(kind, JobsModule):
+    if kind is ModuleType:
         name = vars(obj).get("__name__")
     elif kind is FunctionType or kind is BuiltinFunctionType or issubclass(kind, type):
         is_by_value = "<" in getattr(obj, "__qualname__", "")

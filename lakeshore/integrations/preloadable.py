@@ -17,11 +17,6 @@ def large_modules() -> Collection[str]:
     return ("jax", "matplotlib", "numpy", "pandas", "scipy", "sklearn", "torch._dynamo", "transformers")
 
 
-def draws_numbers(package: str) -> bool:
-    """Return whether the import of a library advances the global generator of `random` or of NumPy."""
-    return package in ("jax", "lightning", "pytorch_lightning")
-
-
 def seeders_of_imports() -> list[Callable[[], object]]:
     """Return what gives a new seed to each generator that the system has seeded since `gc.freeze`."""
     objects = gc.get_objects()

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import functools
 import operator
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.pooled import needs_pickle
-from lakeshore.functions.project.needs import Needs
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import label_of
 from lakeshore.functions.thunk import Thunk
@@ -24,32 +22,20 @@ from lakeshore.wire import Envelope
 class PooledCall(Thunk):
     """A call that `lakeshore.functions.pooled` runs, in the caller's directory if on the same machine.
 
-    `pool` uniquely identifies the executor or backend that submits the call. `pickled_values` are what its
-    arguments contain as pickles, in which the files for a host could not be found, and `needs` are those
-    of the pickles.
+    `pool` uniquely identifies the executor or backend that submits the call.
     """
 
-    __slots__ = ("_needs", "_pickled_values", "_pool")
+    __slots__ = ("_pool",)
 
-    def __init__(
-        self,
-        pool: str,
-        *call: Any,
-        pickled_values: Sequence[Any] = (),
-        needs: Needs | None = None,
-        **options: Any,
-    ) -> None:
+    def __init__(self, pool: str, *call: Any, **options: Any) -> None:
         super().__init__(*call, **options)
         self._pool = pool
-        self._needs = needs
         self._any_arguments = True
-        self._pickled_values = pickled_values
 
-    def _needs_beyond(self, of_function: Needs | None) -> Needs | None:
-        return self._needs or of_function or Needs()  # as in a process pool, any call has the import path
-
-    def _arguments(self) -> list[Any]:
-        return [*super()._arguments(), *self._pickled_values]
+    @property
+    def pool(self) -> str:
+        """What identifies the executor or the backend."""
+        return self._pool
 
     def __envelope__(
         self, *, plane: Plane | None = None, shared: dict[Any, Any] | None = None, **others: Any

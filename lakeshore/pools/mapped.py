@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
@@ -14,17 +13,15 @@ from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import arrays
 from lakeshore.errors import TransportError
 from lakeshore.functions import capture
-from lakeshore.functions.pickler import Pickler, SmallFile
-from lakeshore.functions.project.call_pickler import CallPickler, Manner, in_first_manner
-from lakeshore.functions.project.needs import Needs
+from lakeshore.functions.pickler import Pickler
+from lakeshore.functions.plain import PlainPickler
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import machine_id
-from lakeshore.wire import Pickled
 
 _LONG: Final = 256
 
 
-class MappingPickler(CallPickler):
+class MappingPickler(PlainPickler):
     """Pickles a writable memory map as its file name, and any other memory map as a copy."""
 
     def reducer_override(self, obj: Any) -> Any:
@@ -62,17 +59,6 @@ def copy_of_mapped(kind: type, array: Any, is_writable: bool) -> Any:
     array = (array.copy(order="K") if is_writable and not array.flags.writeable else array).view(kind)
     array.flags.writeable = is_writable
     return array
-
-
-def dumps(value: object, splits: Callable[[], bool]) -> tuple[Pickled, Needs]:
-    """Pickle the calls of a job. If `splits` returns True, their large buffers are kept out of band."""
-
-    def pickled(manner: Manner) -> tuple[Pickled, Needs]:
-        file = SmallFile()
-        pickler, data, buffers = MappingPickler(file, "", splits=splits, manner=manner).apart(value, file)
-        return Pickled(type(value).__name__, "", data, {}, tuple(buffers)), pickler.result()
-
-    return in_first_manner(pickled, Exception)
 
 
 class _Finder(Pickler):

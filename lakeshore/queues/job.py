@@ -23,6 +23,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, Plane, Submission, check_tags, ids_of, invocation_of
 from lakeshore.queues.batch import Batch
 from lakeshore.wire.id_completion import complete_id
+from lakeshore.wire.parcel_calls import CALLS
 
 
 class Job:
@@ -254,6 +255,8 @@ def submissions(payloads: Iterable[Any], batch: Batch, **options: Any) -> list[S
     is_lazy = type(payloads) not in (list, tuple)
     for payload in () if is_lazy else filter(is_call, payloads):
         payload.reserve_id()
+    if not is_lazy and batch.shared is not None:
+        batch.shared[CALLS] = [payload for payload in payloads if hasattr(payload, "takes_any_arguments")]
     items: dict[str, Submission] = {}
     replaced: dict[str, Any] = {}  # the earlier jobs of calls that are resubmitted, directly or as copies
     for payload in payloads:

@@ -9,6 +9,8 @@ Packed = bytes | str
 """A packed value, or the name of the content that has it."""
 FUNCTION: Final = "fn"
 """The key of the function in `CallParcel.places`."""
+CALLS: Final = "calls"
+"""In the cache of a batch, the key of the list of its calls, which may share a parcel."""
 
 
 class Environment(TypedDict):

@@ -34,8 +34,10 @@ from lakeshore.functions import transport
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire.codecs import plain_packb
+from lakeshore.wire.earlier import needs_reader
 from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.wire.origin import has_own_process, is_submitted_call
+from lakeshore.wire.parcel_calls import kernel_of
 from lakeshore.worker import job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children import gpu_use, pipe, polling
@@ -43,7 +45,6 @@ from lakeshore.worker.children.outdated import OutdatedProcess, asks_for_process
 from lakeshore.worker.display import log_item
 from lakeshore.worker.execute import perform
 from lakeshore.worker.garbage import Collector
-from lakeshore.worker.job_project import has_copies, kernel_of
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState
 from lakeshore.worker.outcome import Done, Failed, Outcome
@@ -611,7 +612,7 @@ class ChildMain:
             began = time.process_time()
             script = (
                 Script()
-                if is_submitted_call(job.cfg) or has_own_process(job.cfg) or "own_folder" in job.cfg
+                if is_submitted_call(job.cfg) or has_own_process(job.cfg) or "own_folder" in job.cfg or needs_reader(job)
                 else None
             )
             self._script = None if "process" in job.cfg else script
@@ -648,7 +649,7 @@ class ChildMain:
             os_process.exit_after_script(Spare.own_libraries)
         self._state.put_back()
         if "process" not in job.cfg:  # the objects of a cell are kept for the next
-            self._collector.after_job(time.process_time() - began, has_copies=has_copies(job))
+            self._collector.after_job(time.process_time() - began, has_cycles="parcel" in job.fn)
             if not self._messages:  # a short job that was sent ahead would only fill them again
                 gpu_use.free_caches()
 
@@ -671,7 +672,7 @@ class ChildMain:
         """Run a job, unless this process has the settings and the random state of another submitter."""
         may_move = self._kernel is not None
         if job.fn.get("kind") != NOTICE:
-            kernel = kernel_of(job) if self._rules.allow_pickled else ""
+            kernel = kernel_of(job.fn) if self._rules.allow_pickled else ""
             if may_move and (kernel != self._kernel or claimed.owner != self._owner):
                 return Failed(OutdatedProcess.__name__, "the process has served another submitter")
             self._kernel = kernel

@@ -33,16 +33,14 @@ from lakeshore.errors import (
 from lakeshore.functions import copies
 from lakeshore.functions.body import BodyWrapper, run_body
 from lakeshore.functions.logs import logs_as
-from lakeshore.functions.project import withheld
-from lakeshore.functions.reference import from_registry
 from lakeshore.planes.contract import Claimed
 from lakeshore.wire import resumable
+from lakeshore.wire.earlier import needs_reader
 from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.wire.origin import is_submitted_cell
 from lakeshore.worker import display, job_folder, os_process, output, patches
 from lakeshore.worker.cancel import CancelScope
 from lakeshore.worker.children.outdated import OutdatedProcess
-from lakeshore.worker.job_project import JobProject, stored_project
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import Done, Failed, Outcome, Reported, Stopped, failed, user_traceback
 from lakeshore.worker.output import Sink
@@ -119,8 +117,8 @@ def perform(
         return outcome
     finally:
         borrower.ended_at = time.monotonic()
-        if run.project is not None:  # a cancellation may have come just before its clean-up
-            context.run(run.project.close)
+        if run.call is not None:  # a cancellation may have come just before its clean-up
+            context.run(run.call.close)
         # As in a kernel, the next cell may use the programs of one that has failed. A retry ends them first.
         if not isinstance(outcome, Failed) or (attempt.has_programs and "process" not in envelope.cfg):
             attempt.close(keeps_programs=isinstance(outcome, Done))
@@ -159,8 +157,7 @@ class _Run:
         self.results = Results(state, packer, self._uploads)
         self._checkpointer = Checkpointer(state, packer, self._uploads, self.results)
         self._logger: Logger | None = None
-        self.project: JobProject | None = None
-        self.parcel: Any = None
+        self.call: loading.Call | None = None
         self.post_mortem: bytes | None = None
 
     def steps(self) -> Done | Failed:
@@ -185,81 +182,39 @@ class _Run:
         fn = self._state.envelope.fn
         if fn.get("kind") == NOTICE:
             return self._notify()
-        if "parcel" in fn and self._takes_parcel():
-            return self._call_parcel(mount, relocate)
-        if "project" not in fn and "pooled" not in fn and self._state.rules.rank is None:
-            return self._call_recording(mount, relocate, None)
-        project = self.project = JobProject(
-            self._state.envelope, self._state.rules, self._state.open, self._state.note
-        )
-        outcome = None
-        try:
-            outcome = self._call_recording(mount, relocate, project)
-            return outcome
-        except Exception as error:
-            withheld.explain(error, stored_project(self._state.envelope).get("withheld", {}))
-            raise
-        finally:
-            if not self._state.is_forked():
-                self._end_script(project, outcome)
-                with self._state.cancel.postponed():
-                    project.close()
-
-    def _takes_parcel(self) -> bool:
-        """Return False if the worker has its own version of the function, or refuses pickles."""
-        fn, rules = self._state.envelope.fn, self._state.rules
-        if rules.registry and not fn.get("bound") and from_registry(rules.registry, fn):
-            return False
-        if not rules.allow_pickled and fn["parcel"].get("environment", {}).get("variables"):
-            self._state.note(
+        state = self._state
+        if loading.takes_parcel(state.envelope, state.rules):
+            self.call = hooks.parcel_call(state)
+        elif needs_reader(state.envelope) and state.rules.is_child:
+            self.call = hooks.earlier_call(state)
+        elif not state.rules.allow_pickled and fn.get("parcel", {}).get("environment", {}).get("variables"):
+            state.note(
                 "this job lacks the notebook's environment variables and settings, because its worker was "
                 "started without --allow-pickled"
             )
-        return rules.allow_pickled
-
-    def _call_parcel(self, mount: Mount | None, relocate: MoveCall | None) -> Done | Failed:
-        call = self.parcel = hooks.parcel_call(self._state)
         outcome = None
         try:
-            outcome = self._call_recording(mount, relocate, None)
+            outcome = self._load_and_call(mount, relocate)
             return outcome
+        except BaseException as error:  # the frames are recorded while the process has the job's modules
+            if self._may_be_debugged(error):
+                state.cancel.hold(True)
+                with tolerating("record the frames of the error"):
+                    self.post_mortem = hooks.packed_frames(error)
+            raise
         finally:
-            if not self._state.is_forked():
-                if self._script is not None:
-                    has_failed, is_stopped = not isinstance(outcome, Done), self._state.cancel.stopping()
-                    self._script.end(call.modules, has_failed=has_failed, is_stopped=is_stopped)
-                with self._state.cancel.postponed():
-                    call.close()
+            if not state.is_forked():
+                self._end(has_failed=not isinstance(outcome, Done))
 
-    def _end_script(self, project: JobProject, outcome: Done | Failed | None) -> None:
+    def _end(self, *, has_failed: bool) -> None:
         """Run the exit handlers while the job has its modules, and before its files are collected."""
         state = self._state
         if self._script is not None and "process" not in state.envelope.cfg:
-            modules = () if project.modules is None else project.modules.modules.values()
-            self._script.end(
-                modules, has_failed=not isinstance(outcome, Done), is_stopped=state.cancel.stopping()
-            )
-
-    def _call_recording(
-        self, mount: Mount | None, relocate: MoveCall | None, project: JobProject | None
-    ) -> Done | Failed:
-        """Record the frames of an error while the process still has the job's modules."""
-        with self._using_clients():
-            try:
-                return self._load_and_call(mount, relocate, project)
-            except BaseException as error:
-                if self._may_be_debugged(error):
-                    self._state.cancel.hold(True)
-                    with tolerating("record the frames of the error"):
-                        self.post_mortem = hooks.packed_frames(error)
-                raise
-
-    def _using_clients(self) -> AbstractContextManager[object]:
-        """Return the context for a call that has clients, or whose snapshots may have some."""
-        fn, rules = self._state.envelope.fn, self._state.rules
-        if not rules.allow_pickled or "parcel" in fn or not ("clients" in fn or resumable.resumes(fn)):
-            return _NO_CONTEXT
-        return hooks.using_clients(fn, self._state.note, rules.is_child)
+            modules = () if self.call is None else self.call.modules()
+            self._script.end(modules, has_failed=has_failed, is_stopped=state.cancel.stopping())
+        if self.call is not None:
+            with state.cancel.postponed():
+                self.call.close()
 
     def _may_be_debugged(self, error: BaseException) -> bool:
         state = self._state
@@ -269,36 +224,24 @@ class _Run:
         has_timed_out = state.cancel.reason in ("timeout", "lost") and "timeout" in state.envelope.cfg
         return state.cancel.reason is None or has_timed_out
 
-    def _load_and_call(
-        self, mount: Mount | None, relocate: MoveCall | None, project: JobProject | None
-    ) -> Done | Failed:
+    def _load_and_call(self, mount: Mount | None, relocate: MoveCall | None) -> Done | Failed:
         rules, envelope = self._state.rules, self._state.envelope
         loaded: list[Any] = []
         fetching = wire.fetch_result.set(self._result_of)
         try:
-            opener = self._state.sink.content.open if envelope.content else None
+            described = resumable.to_load(envelope.fn)
             with Assigned(copies.collected, loaded):
-                if project is not None:
-                    project.open(mount, may_move=self._may_move)
-                described = resumable.to_load(envelope.fn)
-                if self.parcel is not None:
-                    self.parcel.open(mount, may_move=self._may_move)
-                    if described["kind"] == "ref" and not self.parcel.has_source_of(described["module"]):
-                        loading.function(described, rules, mount, opener)  # the worker's rules apply to it
+                if self.call is None:
+                    opener = self._state.sink.content.open if envelope.content else None
+                    fn = loading.function(described, rules, mount, opener)
                     args, kwargs = loading.arguments(envelope, opener)
-                    fn = self.parcel.load(args, kwargs)
                 else:
-                    fn = loading.function(
-                        described, loading.rules_for(described, rules, project), mount, opener
-                    )
+                    fn, args, kwargs = self.call.load(described, mount, may_move=self._may_move)
             self._state.names = getattr(fn.fn if isinstance(fn, BodyWrapper) else fn, "__globals__", {})
-            if self.parcel is None:
-                args, kwargs = loading.arguments(envelope, opener)
             move_back = None
             if relocate is not None and not envelope.cfg.get("lazy_content"):  # a cell moves its own paths
                 parts = [fn, args, kwargs]
-                mover = self.parcel or project
-                move_back = relocate(parts) if mover is None else mover.moved(relocate, parts)
+                move_back = relocate(parts) if self.call is None else self.call.moved(relocate, parts)
         except (*_REFUSALS, OutdatedProcess) as exc:
             if isinstance(exc, ContentError) and self._state.cancel.reason is not None:
                 raise  # the download was interrupted
@@ -306,8 +249,6 @@ class _Run:
         finally:
             if not is_submitted_cell(envelope.cfg):  # a cell loads its own variables
                 wire.fetch_result.reset(fetching)
-        if project is not None:
-            project.begin()
         try:
             context = self._context()
         except KeyContractError as exc:
@@ -325,11 +266,9 @@ class _Run:
             call = partial(run_resuming, self._state, self.results)
         with context as run, logs_as(setup) if isinstance(setup, dict) else _NO_CONTEXT:
             self.outputs.begin(run.root)
-            in_settings = _NO_CONTEXT if project is None else project.settings
-            if self.parcel is not None:
-                in_settings = self.parcel.running()
+            running = _NO_CONTEXT if self.call is None else self.call.running()
             threads = _NO_CONTEXT if self._script is None else self._script.awaiting_threads(self._state)
-            with self._keeping_variables(), spares, in_settings, self._reporting_writes(), threads:
+            with self._keeping_variables(), spares, running, self._reporting_writes(), threads:
                 value = call(
                     fn,
                     args,

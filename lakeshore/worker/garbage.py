@@ -43,21 +43,21 @@ class Collector:
         if not self._least_bytes:
             self._least_bytes = _resident_bytes()
 
-    def after_job(self, seconds: float, *, has_copies: bool) -> None:
+    def after_job(self, seconds: float, *, has_cycles: bool) -> None:
         """Collect after a job that has taken so long. The caller must hold none of the job's objects."""
         self._job_seconds += seconds
         is_small = seconds < _SMALL_SECONDS
-        if has_copies:
+        if has_cycles:
             gc.collect(0 if is_small else 1)
         if is_small:
             return
         is_affordable = self._job_seconds * _TIME_SHARE >= self._cost_seconds
-        if is_affordable or self._has_grown() or (has_copies and _uses_gpu()):
+        if is_affordable or self._has_grown() or (has_cycles and _uses_gpu()):
             began = time.monotonic()
             gc.collect()
             self._cost_seconds = time.monotonic() - began
             self._job_seconds = 0.0
-            self._has_remains = has_copies and self._has_grown()
+            self._has_remains = has_cycles and self._has_grown()
             self._least_bytes = _resident_bytes()
 
     def _has_grown(self) -> bool:

@@ -15,20 +15,20 @@ from lakeshore.errors import LakeshoreError
 from lakeshore.functions import transport
 from lakeshore.functions.body import carrying
 from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.wire.earlier import needs_reader
 from lakeshore.wire.origin import is_submitted_call
 from lakeshore.wire.resumable import resumes
 from lakeshore.worker import patches
 from lakeshore.worker.cancel import CancelScope
-from lakeshore.worker.children.outdated import asks_for_process, in_new_process
 from lakeshore.worker.execute import perform
 from lakeshore.worker.garbage import Collector
 from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.job_folder import folder_to_enter
-from lakeshore.worker.job_project import has_copies
 from lakeshore.worker.options import Rules
 from lakeshore.worker.os_process import ProcessState, ProcessToken, owns_the_process, process_token, shell
 from lakeshore.worker.outcome import Done, Outcome
 from lakeshore.worker.reporting.journals import Flusher, Journals
+from lakeshore.worker.running.loading import takes_parcel
 from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:
@@ -41,12 +41,11 @@ _KEPT_VALUES: Final = "lakeshore.worker.once.values"
 
 
 class InlineRunner:
-    """Runs the calls of the Python API in the slot's own thread, and gives other jobs to a `ChildRunner`.
+    """Runs plain calls in the slot's own thread, and gives other jobs to a `ChildRunner`.
 
-    Those are the jobs of the magics, and calls that have ranks, or come from a notebook in another directory,
-    because other code may depend on this process's working directory. So is a call that needs another version
-    of a module whose top level must not run twice, one with an owner, which shares no process with the jobs
-    of others, and one that resumes, whose snapshots are of a whole process.
+    Those are cells and parcels, and calls that have ranks, or come from a notebook in another directory,
+    because other code may depend on this process's working directory. So is a call with an owner, which
+    shares no process with the jobs of others, and one that resumes, whose snapshots are of a whole process.
     """
 
     def __init__(
@@ -71,7 +70,6 @@ class InlineRunner:
         self._installed.__enter__()
         self._carrying: carrying | None = None
         self._child: ChildRunner | None = None
-        self._has_children = not rules.registry  # which may not be picklable
         self._collector = Collector()
         if not once and hasattr(shell(), "_lakeshore_session"):  # the notebook has the magics
             self._children().expect_jobs()
@@ -86,16 +84,21 @@ class InlineRunner:
     def run(self, job: RunningJob, envelope: Envelope) -> Outcome:
         """Run one job function and return its outcome."""
         is_apart = job.claimed.owner is not None or resumes(envelope.fn) or is_submitted_call(envelope.cfg)
-        if (is_apart and self._can_separate) or (envelope.cfg and self._needs_child(envelope.cfg)):
+        takes_process = takes_parcel(envelope, self._rules) or (
+            self._rules.allow_pickled and needs_reader(envelope)
+        )
+        if (
+            takes_process
+            or (is_apart and self._can_separate)
+            or (envelope.cfg and self._needs_child(envelope.cfg))
+        ):
             return self._run_in_child(job, envelope)
         self._collector.before_job()
         began = time.monotonic()
         outcome = self._run_here(job, envelope)
-        if asks_for_process(outcome):
-            return in_new_process(job, lambda: self._run_in_child(job, envelope))
         if _KEPT_VALUES in sys.modules:
             sys.modules[_KEPT_VALUES].free_after_job()
-        self._collector.after_job(time.monotonic() - began, has_copies=has_copies(envelope))
+        self._collector.after_job(time.monotonic() - began, has_cycles=False)
         return outcome
 
     def _run_here(self, job: RunningJob, envelope: Envelope) -> Outcome:
@@ -107,9 +110,7 @@ class InlineRunner:
             self._carrying.__enter__()
         job.cancel = cancel
         try:
-            outcome = perform(
-                envelope, job.claimed, self._rules, journals, cancel, may_move=self._has_children
-            )
+            outcome = perform(envelope, job.claimed, self._rules, journals, cancel)
             journals.close(has_result=isinstance(outcome, Done))
             return outcome
         finally:

@@ -31,7 +31,6 @@ from lakeshore.analysis.code_objects import function_content
 from lakeshore.analysis.modules import (
     MAIN_MODULES,
     find_own,
-    is_global,
     is_installed,
     is_own,
     is_own_source,
@@ -60,14 +59,7 @@ from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
 from lakeshore.functions import built_modules, capture, deferred, named_types, windows
 from lakeshore.functions.pickler import Culprit, Pickler
-from lakeshore.functions.project import running
-from lakeshore.functions.project.module_origins import (
-    Place,
-    is_as_imported,
-    is_replacement,
-    origin_of,
-    recorded_origins,
-)
+from lakeshore.functions.project.module_origins import Place, is_as_imported, is_replacement, origin_of, recorded_origins
 from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.reducers import copy_of_cache
 from lakeshore.functions.reference import is_installed_global, reference_of
@@ -361,10 +353,7 @@ class VariablePickler(Pickler):
         if not self.table.is_for_call and is_as_imported(function):
             return imported_function, (function.__module__, function.__qualname__)
         if not is_notebooks and reference_of(function) is not None and not is_replacement(function):
-            if not running.is_named_copy(function.__module__):
-                return super().reducer_override(function)
-            if is_global(function):
-                return NotImplemented
+            return super().reducer_override(function)
         self.by_value.add(id(function))
         names: Any = function.__globals__
         for reduce in FUNCTION_REDUCERS.for_module(names.get("__name__")):
@@ -393,8 +382,6 @@ class VariablePickler(Pickler):
     def _reduce_class(self, cls: type) -> Any:
         if self.table.reduce_class is not None and (of_job := self.table.reduce_class(cls)):
             return of_job
-        if self.table.copy_class is None and running.is_named_copy(cls.__module__) and is_global(cls):
-            return NotImplemented  # a job makes cloudpickle copy them, for the processes that it starts
         if _is_renamed(cls):
             return rebuild.module_global, (cls.__module__, cls.__name__, type(cls).__name__)
         home = _module_that_exports(cls)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from lakeshore import settings
 from lakeshore.analysis.modules import find_source, is_installed_package
-from lakeshore.functions.project.record import Bundle
+from lakeshore.functions.project.bundle import Bundle
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.moved_paths import moved
 from lakeshore.shipping.standby import StandbyMove

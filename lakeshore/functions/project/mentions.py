@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import functools
 import re
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from itertools import islice
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from lakeshore.analysis import bytecode, dynamic, import_steering, stores
+from lakeshore.analysis import bytecode
 from lakeshore.analysis.imports import all_imports
-from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.referents import referents_of
-from lakeshore.analysis.set_up_names import SEEDS
 
 IMPORTS_BY_NAME: Final = frozenset(
     {"import_module", "__import__", "resolve_name", "instantiate", "get_class", "get_method", "run_module"}
@@ -25,8 +21,6 @@ IMPORTS_BY_NAME: Final = frozenset(
 READS_PACKAGE_DATA: Final = frozenset(
     {"resources", "importlib.resources", "importlib_resources", "pkg_resources", "pkgutil", "__file__"}
 )
-INSPECTS_MODULES: Final = frozenset({"getmodule", "getsource", "reload", "get_type_hints"})
-_CHANGES_CONTAINERS: Final = frozenset({"setattr", "update", "append", "extend", "pop", "clear"})
 _HARMLESS_BUILTINS: Final = frozenset((
     "abs", "all", "any", "bool", "bytes", "dict", "divmod", "enumerate", "float", "int", "isinstance", "len",
     "list", "map", "max", "min", "pow", "print", "range", "repr", "round", "set", "sorted", "str", "sum",
@@ -38,72 +32,6 @@ _MOST_OBJECTS: Final = 2000
 _MOST_ITEMS: Final = 300
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset, deque)
 _OPAQUE: Final = (ModuleType, type, FunctionType, BuiltinFunctionType, CodeType)
-
-
-class _OfCode(NamedTuple):
-    names: frozenset[str]
-    strings: frozenset[str]
-    assigned: frozenset[str]
-    changes_containers: bool
-    reads_any_global: bool
-    may_unpickle: bool
-    may_seed: bool
-
-
-@functools.lru_cache(maxsize=8192)
-def _of_code(code: CodeType) -> _OfCode:
-    names = bytecode.identifiers(code)
-    may_reach = "modules" in names or not dynamic.REACHES_GLOBALS.isdisjoint(names)
-    return _OfCode(
-        names=names,
-        strings=frozenset(strings_among(parts_of(stores.constants_of(code)))),
-        assigned=stores.attributes_assigned(code),
-        changes_containers=stores.assigns_items(code) or not _CHANGES_CONTAINERS.isdisjoint(names),
-        reads_any_global=may_reach and (dynamic.reads_any_global(code) or dynamic.reaches_own_module(code)),
-        may_unpickle=dynamic.may_unpickle(code),
-        may_seed=any(map(SEEDS.search, names)),
-    )
-
-
-@dataclass(slots=True)
-class Mentions:
-    """What the user's code in a pickle mentions.
-
-    Attributes
-    ----------
-    names, strings, assigned : set of str
-        Its globals and attributes, its strings that may be names, and the attributes that it assigns.
-    imports : set of str
-        What its import statements may import.
-    open_modules : set of str
-        The modules in which it may look up any global, as in ``globals()[name]``.
-    """
-
-    names: set[str] = field(default_factory=set)
-    strings: set[str] = field(default_factory=set)
-    assigned: set[str] = field(default_factory=set)
-    imports: set[str] = field(default_factory=set)
-    open_modules: set[str] = field(default_factory=set)
-    changes_containers: bool = False
-    may_unpickle: bool = False
-    may_seed: bool = False
-    steers_imports: bool = False
-
-    def add(self, function: FunctionType) -> None:
-        """Add a function that is pickled by value."""
-        code = function.__code__
-        found = _of_code(code)
-        self.names |= found.names
-        self.strings |= found.strings
-        self.assigned |= found.assigned
-        self.changes_containers |= found.changes_containers
-        self.may_unpickle |= found.may_unpickle
-        self.may_seed |= found.may_seed
-        self.steers_imports |= import_steering.code_steers(code)
-        if found.reads_any_global:
-            self.open_modules.add(str(function.__globals__.get("__name__")))
-        if all_imports(code) or "import_module" in found.names:
-            self.imports.update(modules_imported(code, function.__globals__.get("__package__") or ""))
 
 
 def is_self_contained(function: object) -> bool:

@@ -1,32 +1,28 @@
 """Chooses the libraries that a process may have imported before it gets a notebook's call.
 
 They are the installed ones that the notebook and the user's modules have imported, in that order. A call gets
-none if its code could notice the difference. See `lakeshore.worker.spares` for the worker's side.
+none if one of those modules prepares an import. See `lakeshore.worker.spares` for the worker's side.
 """
 
 from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis import import_steering
 from lakeshore.analysis.modules import (
-    find_own,
     is_fixed_path,
-    is_importable,
     is_own,
     is_standard_or_ours,
     location_of,
     namespace_of,
 )
-from lakeshore.analysis.set_up_names import SEEDS
 from lakeshore.base import hooks
 from lakeshore.base.integrations.registry import package_of
-from lakeshore.functions.project.needs import Needs
-from lakeshore.functions.project.record import Bundle
+from lakeshore.functions.project.bundle import Bundle
 
 _OF_THE_KERNEL: Final = frozenset({"IPython", "google", "ipykernel", "ipywidgets", "lakeshore_widgets"})
 """Notebooks name these packages, and Colab's, for their own sake."""
@@ -44,47 +40,6 @@ def before(bundle: Bundle) -> tuple[str, ...]:
     libraries = of_notebook()
     steers = any(_source_steers(each.source, libraries) for each in bundle.modules.values() if each.mark)
     return () if steers else libraries
-
-
-def of_call(needs: Needs | None) -> tuple[str, ...]:
-    """Return those that may be imported before a call, which is either all of them or none."""
-    libraries = of_notebook()
-    if needs is None or not libraries:
-        return libraries
-    if needs.steers_imports or _has_new_library(needs.imports) or _bundle_steers(needs.bundle, libraries):
-        return ()
-    return libraries
-
-
-def required_by(needs: Needs | None, libraries: Iterable[str]) -> list[str]:
-    """Return those of a call's `libraries` that even a new process must import before the call.
-
-    Their import may draw random numbers. If it came after the call's seed, the call would get other numbers
-    than in the notebook or in a spare.
-    """
-    if needs is None or not libraries:
-        return []
-    modules = needs.bundle.modules
-    if not needs.may_seed and not any(_source_seeds(module.source) for module in modules.values()):
-        return []
-    imports = needs.imports.union(*(modules[name].imports(name) for name in needs.bundle.needed))
-    imported = set(map(package_of, imports))
-    return [name for name in libraries if name in imported or hooks.draws_numbers(name)]
-
-
-@functools.lru_cache(maxsize=4096)
-def _source_seeds(source: bytes) -> bool:
-    return SEEDS.search(source.decode("latin-1")) is not None
-
-
-def _has_new_library(imports: Iterable[str]) -> bool:
-    """Return whether some imports load a library that this process lacks, and that may have to come first."""
-    packages = set(map(package_of, imports)).difference(sys.modules)
-    return any(not is_standard_or_ours(name) and _is_library(name) for name in packages)
-
-
-def _is_library(package: str) -> bool:
-    return package.isidentifier() and is_importable(package) and find_own(package) is None
 
 
 @functools.lru_cache(maxsize=1)
@@ -125,15 +80,6 @@ def _home_of(value: object) -> str | None:
     elif kind is FunctionType or issubclass(kind, type):
         name = getattr(value, "__module__", None)
     return name if type(name) is str and name != "__main__" else None
-
-
-def _bundle_steers(bundle: Bundle, libraries: tuple[str, ...]) -> bool:
-    for name, module in bundle.modules.items():
-        if _source_steers(module.source, libraries):
-            return True
-        if not module.mark and name in bundle.needed and _has_new_library(module.imports(name)):
-            return True
-    return False
 
 
 @functools.lru_cache(maxsize=4096)

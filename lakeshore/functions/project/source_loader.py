@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import importlib.util
 import os
-from collections.abc import Callable
 from importlib.machinery import ModuleSpec, SourceFileLoader
-from types import CodeType, ModuleType
+from types import CodeType
 
 from lakeshore.base.posix import read_file
 from lakeshore.functions.project.import_path import stamp_of
@@ -14,9 +13,7 @@ from lakeshore.shipping.moved_values import moved_code
 
 
 class PinnedLoader(SourceFileLoader):
-    """The loader of one version of a module. `execute` replaces the next `exec_module`."""
-
-    execute: Callable[[ModuleType], None] | None = None
+    """The loader of one version of a module."""
 
     def __init__(self, name: str, path: str, source: bytes) -> None:
         super().__init__(name, path)
@@ -43,14 +40,6 @@ class PinnedLoader(SourceFileLoader):
             return False
         edited_ns = max(of_source.portable.modified_ns, of_source.changed_ns)
         return of_cache.portable.modified_ns > edited_ns and self.is_current()
-
-    def exec_module(self, module: ModuleType) -> None:
-        """Run the module. The module keeps its loader, which must not keep the job alive."""
-        execute, self.execute = self.execute, None
-        if execute is None:
-            super().exec_module(module)
-        else:
-            execute(module)
 
 
 def spec_for(loader: SourceFileLoader) -> ModuleSpec:

@@ -8,22 +8,21 @@ import re
 import sys
 import weakref
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate, islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from lakeshore.analysis import modules
 from lakeshore.analysis.modules import Location, namespace_of
-from lakeshore.analysis.source_scan import registers, strings_in
+from lakeshore.analysis.source_scan import strings_in
 from lakeshore.base import caching
 from lakeshore.base.file_names import is_usable_path
-from lakeshore.functions.project import running
-from lakeshore.functions.project.forwarding import Stub
+from lakeshore.functions.project.bundle import Bundle, ModuleSource
 from lakeshore.functions.project.import_path import has_entry, own_path, stamp_of
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME, READS_PACKAGE_DATA
-from lakeshore.functions.project.module_origins import current_origin, recorded_origins
-from lakeshore.functions.project.record import Bundle, ModuleSource
+from lakeshore.functions.project.module_origins import current_origin
+from lakeshore.functions.submitter import of_job
 from lakeshore.planes.place import short_id, working_folder
 from lakeshore.shipping.hidden import HiddenFiles, is_hidden
 from lakeshore.shipping.project import without_private
@@ -68,7 +67,7 @@ _known: dict[Wanted, _Known] = {}
 def bundle_for(wanted: Wanted) -> Bundle:
     """Return the bundle for a call. It is the same object for as long as nothing has changed."""
     known = _known.get(wanted)
-    is_in_job = running.current() is not None
+    is_in_job = bool(of_job.modules)
     if known is not None and not is_in_job and known.state == _state_of(known.bundle, known.paths):
         return known.bundle
     search = _Search()
@@ -87,9 +86,8 @@ def _state_of(bundle: Bundle, paths: list[str]) -> list[object]:
 
 def source_of(name: str) -> ModuleSource | None:
     """Return the version of one of the user's modules that this process has, or would import."""
-    job = running.current()
-    if job is not None and name in job.bundle.modules:
-        return job.bundle.modules[name]
+    if name in of_job.modules and name not in sys.modules:
+        return of_job.modules[name]
     location = _locate(name)
     if location is None or not (location.file or ".py").endswith(".py"):
         return None
@@ -97,7 +95,7 @@ def source_of(name: str) -> ModuleSource | None:
         return None
     file = (location.file or f"{location.folders[0]}/__init__.py").replace(os.sep, "/")
     module = sys.modules.get(name)
-    if module is not None and modules.is_own(module) and not running.is_copy(name):
+    if module is not None and modules.is_own(module):
         origin = current_origin(name)
         if origin.source or location.file is None or origin.stamp is not None:
             return ModuleSource(file, origin.source, short_id(origin.outline), modules.is_installed(module))
@@ -110,22 +108,14 @@ def source_of(name: str) -> ModuleSource | None:
 
 def _locate(name: str) -> Location | None:
     module = sys.modules.get(name)
-    if module is not None and type(module) is not Stub:
+    if module is not None:
         is_alias = namespace_of(module).get("__name__") != name
         return modules.location_of(module) if modules.is_own(module) and not is_alias else None
     parent, _, leaf = name.rpartition(".")
     if parent:
         package = _locate(parent)
         return package and modules.find_in(package.folders, leaf)
-    if module is None:
-        return modules.find_own(name) if has_entry(name) else None
-    file = modules.find_source(name)  # for a stub, of which `find_own` would take the missing file
-    return modules.find_in(own_path() if file is None else [_root_of(file)], name)
-
-
-def _root_of(file: str) -> str:
-    path = Path(file)
-    return str(path.parents[1] if path.stem == "__init__" else path.parent)
+    return modules.find_own(name) if has_entry(name) else None
 
 
 def with_parents(name: str) -> Iterator[str]:
@@ -145,34 +135,6 @@ def named_by(strings: Iterable[str]) -> set[str]:
         is_defined = re.search(rf"(?m)(^|def |class |import .*){member}\b".encode(), module.source)
         if is_defined or _locate(f"{top}.{member}"):  # unlike "model.pt"
             found.add(f"{top}.{rest}")
-    return found
-
-
-def registering_with(packages: set[str], copied: Collection[str]) -> set[str]:
-    """Return the loaded modules that register something with one of these packages, as in ``import my_envs``.
-
-    No code of the call need refer to such a module. A registry in a copied module has the entries already.
-    """
-    found = set()
-    for name, origin in dict(recorded_origins()).items():
-        if name in copied or not registers(origin.source, by_decorator=True):
-            continue
-        module = source_of(name)
-        if module is None or not module.mark or not registers(module.source, by_decorator=module.is_editable):
-            continue
-        imports = module.imports(name)
-        if imports.isdisjoint(copied) and any(each.partition(".")[0] in packages for each in imports):
-            found.add(name)
-    return found
-
-
-def dependents(names: Iterable[str], among: Mapping[str, ModuleSource]) -> set[str]:
-    """Return these names, and the modules that import any of them directly or indirectly."""
-    found = set(names)
-    new = set(found)
-    while new:
-        new = {name for name in among.keys() - found if not new.isdisjoint(among[name].imports(name))}
-        found |= new
     return found
 
 

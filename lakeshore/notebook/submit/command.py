@@ -55,6 +55,7 @@ from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping import standby
 from lakeshore.wire.content import Split
 from lakeshore.wire.job_config import JobConfig
+from lakeshore.wire.parcel_calls import CALLS
 from lakeshore.wire.ranks import check_ranks
 
 INTERRUPT_SECONDS = 0.2
@@ -170,7 +171,7 @@ def _add_files(calls: list[Call], queue: str, plane: Plane) -> None:
     is_on_host = host_of(plane).placement() is not None
     if not is_on_host and not (standby.is_needed(plane) and working_folder() is not None):
         return
-    from lakeshore.cells.clients.of_calls.files import opened_files  # local jobs do not need these
+    from lakeshore.cells.clients.opened_files import opened_files  # local jobs do not need these
     from lakeshore.shipping.shipment import Shipment
     from lakeshore.shipping.standby_limits import limits_for
 
@@ -472,7 +473,7 @@ def _submissions(
             call.cfg["sweep"] = sweep
     order = {name: getattr(options, name) for name in ("priority", "delay", "after", "after_any")}
     thunks = [_thunk(call, plan, options) for call in calls]
-    batch.shared = {Thunk: thunks}
+    batch.shared = {CALLS: thunks}
     return [
         submission(job, batch=batch, id=id, key=key, **order)
         for job, id, key in zip(thunks, ids, keys, strict=True)

@@ -72,9 +72,11 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore import settings, wire
 from lakeshore.base import posix
+from lakeshore.errors import LakeshoreError
 from lakeshore.planes.contract import Claimed, Plane
 from lakeshore.planes.store_names import store_of
 from lakeshore.wire import Envelope, ranks
+from lakeshore.wire.earlier import needs_reader
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.origin import has_own_process, is_submitted_call
 from lakeshore.wire.resumable import resumes
@@ -85,7 +87,6 @@ from lakeshore.worker.children.keeper import Holdings, Keeper, hold_seconds
 from lakeshore.worker.children.outdated import asks_for_process, in_new_process
 from lakeshore.worker.children.spawned import Spawned
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.job_project import stored_project
 from lakeshore.worker.options import Rules
 from lakeshore.worker.outcome import (
     CannotRun,
@@ -106,7 +107,7 @@ IDLE_SECONDS: Final = 60.0
 _AHEAD_BYTES: Final = 64 * 1024
 """The maximum total size of the envelopes that are sent ahead, so that they fit into the socket's buffer."""
 _OWN_PROCESS: Final = re.compile(
-    b"|".join(re.escape(wire.pack(key)) for key in ("process", "notebook", ranks.KIND))
+    b"|".join(re.escape(wire.pack(key)) for key in ("process", "notebook", "project", ranks.KIND))
 )
 """This occurs in the envelope of every job that does not run in the shared child, and in few others."""
 
@@ -194,7 +195,7 @@ class ChildRunner:
         # A job with its own code may need a new child, and only Linux reports a pipe's unread bytes.
         self._takes_ahead = rules.remote is None and most_jobs is None and sys.platform == "linux"
         self._code: str | None = None
-        self._registry = _described(rules.registry)
+        self._registry = _described(rules.registry, is_inline=is_inline)
         start = self._start = partial(
             spawn, concurrency, **({} if environment is None else {"environment": environment})
         )
@@ -257,13 +258,13 @@ class ChildRunner:
         if n_ranks := ranks.ranks_of(envelope.fn):
             return self._run_ranks(job, n_ranks)
         code = "" if self._rules.remote is None else self._rules.remote.code_of(envelope.cfg)
-        if is_submitted_call(envelope.cfg):
+        if is_submitted_call(envelope.cfg) or needs_reader(envelope):
             return self._run_submitted(job, envelope, code)
         if self._code not in (None, code):
             self._discard()  # it has loaded another job's code
         run = partial(self._run_call, job, code, is_resumable=resumes(envelope.fn))
         is_first = self._child is None or not (self._child.n_jobs or self._child.n_ahead)
-        if is_first and self._spares.spare and stored_project(envelope).get("preloads"):
+        if is_first and self._spares.spare and envelope.fn.get("parcel", {}).get("preloads"):
             self._discard()
             outcome = self._with_new_process(job, envelope, run)
         else:
@@ -572,9 +573,14 @@ class ChildRunner:
         return ChildProcess(spawned, str(rules.root), gates, self._registry, self._keeper.worker_id)
 
 
-def _described(registry: Mapping[str, Callable[..., Any]]) -> dict[str, Any]:
+def _described(registry: Mapping[str, Callable[..., Any]], *, is_inline: bool) -> dict[str, Any]:
+    """Return the registered functions for a child. A worker that `is_inline` runs the others itself."""
     if not registry:
         return {}
     from lakeshore.functions import transport  # takes 40 ms to import, and only a registry needs it
 
-    return {name: transport.describe(fn) for name, fn in registry.items()}
+    described = {}
+    for name, fn in registry.items():
+        with contextlib.suppress(*[LakeshoreError] * is_inline):
+            described[name] = transport.describe(fn)
+    return described

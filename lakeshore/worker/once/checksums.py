@@ -23,9 +23,10 @@ from lakeshore.analysis.parsing import without_warnings
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
 from lakeshore.base.patching import Wrapper
-from lakeshore.functions.project import running, sources
+from lakeshore.functions.project import sources
 from lakeshore.functions.project.fingerprints import Fingerprint, Hash, Reader
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME
+from lakeshore.functions.submitter import of_job
 
 _TAKES_ANY_ATTRIBUTE: Final = frozenset({"getattr", "vars", "__dict__", "attrgetter", "methodcaller", "eval"})
 _OF_IPYTHON: Final = frozenset({"In", "Out", "exit", "quit", "get_ipython", "open"})
@@ -43,14 +44,12 @@ def checksum(value: object) -> Fingerprint:
 
 def is_users(module: object) -> bool:
     """Return whether a module name is that of the notebook, or of a module that the user may edit."""
-    return running.is_copy(module) or is_users_module(module) or not names_installed_module(module)
+    return is_users_module(module) or not names_installed_module(module)
 
 
 def names_in_module(name: str) -> Any:
-    """Return the globals that the calling code sees in a module, without importing or completing it."""
-    job = running.current()
-    own = None if job is None else job.modules.get(name)
-    return namespace_of(sys.modules.get(name) if own is None else own)
+    """Return the globals of a module, without importing it."""
+    return namespace_of(sys.modules.get(name))
 
 
 class _ContentReader(Reader):
@@ -141,9 +140,7 @@ def _public_names(names: Any) -> list[str]:
 
 def _own_modules() -> Iterable[str]:
     """Return the user's modules that the calling code may import by a name which it computes."""
-    job = running.current()
-    names = loaded_own_modules() if job is None else [*job.bundle.modules, *job.copies]
-    return (name for name in names if name != "__main__")
+    return list(of_job.modules or loaded_own_modules())
 
 
 def _names_if_users(value: object) -> Any:

@@ -115,7 +115,6 @@ def _install(*, shared: bool) -> None:
     if not _is_kernel:  # a kernel keeps its own after a worker has stopped
         programs.patch(_program_patches)
     by_module = dict(_FOR_ALL_JOBS)
-    by_module |= dict.fromkeys(multiprocessing.CLOUDPICKLES, multiprocessing.patch_cloudpickle)
     if shell is not None:
         ipython.patch_shell(_patches, shell)
     else:

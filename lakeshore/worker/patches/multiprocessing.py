@@ -3,19 +3,12 @@
 from __future__ import annotations
 
 import pkgutil
-from collections.abc import Callable
 from types import FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any
 
 from lakeshore.base import hooks
 from lakeshore.base.patching import Patches
 from lakeshore.functions import submitter
-from lakeshore.functions.project import running
-
-CLOUDPICKLES: Final = tuple(
-    f"{package}cloudpickle.cloudpickle" for package in ("", "joblib.externals.", "ray.")
-)
-"""cloudpickle, and the copies of it that other libraries contain."""
 
 
 def patch(patches: Patches, module: ModuleType) -> None:
@@ -26,15 +19,6 @@ def patch(patches: Patches, module: ModuleType) -> None:
 def patch_joblib(patches: Patches, module: ModuleType) -> None:
     """Patch the pickler in `joblib.pool`, which joblib's multiprocessing backend uses."""
     _patch_pickler(patches, module.CustomizablePickler)
-
-
-def patch_cloudpickle(patches: Patches, module: ModuleType) -> None:
-    """Make cloudpickle send the job's copies by value. loky and dask would lose their state."""
-
-    def with_copies(is_registered: Callable[[ModuleType], bool]) -> Callable[[ModuleType], bool]:
-        return lambda other: running.is_copy(other.__name__) or is_registered(other)
-
-    patches.add(lambda: module, "_is_registered_pickle_by_value", with_copies)
 
 
 def _patch_pickler(patches: Patches, pickler: type) -> None:
@@ -49,12 +33,7 @@ def _patch_pickler(patches: Patches, pickler: type) -> None:
             return loads, (dumps(obj),)
         if obj.__module__ == "__main__" and submitter.of_job.main is not None:
             return hooks.reduce_for_process(obj)
-        job = running.current()
-        if job is None or obj.__module__ not in job.copies:
-            return NotImplemented
-        from lakeshore.functions.project import subprocesses  # as above
-
-        return subprocesses.reduce(obj, job.token)
+        return NotImplemented
 
     patches.add(lambda: pickler, "reducer_override", lambda _: reduce, create=True)
 

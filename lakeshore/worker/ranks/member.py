@@ -10,13 +10,12 @@ from dataclasses import replace
 from typing import Any, Final, Literal, Protocol, cast
 
 from lakeshore import context
-from lakeshore.base import hooks
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.imports import Patch, patched
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.errors import ClaimLost, JobCancelled
 from lakeshore.functions.body import run_body
-from lakeshore.wire import Envelope, unpack
+from lakeshore.wire import Envelope
 from lakeshore.wire.ranks import in_one_rank, resuming_rank
 from lakeshore.worker import output
 
@@ -62,8 +61,7 @@ def run_in_rank(
     sink = cast(_RankSink, output.sink())
     sink.meet("start")
     try:
-        seeded = _seeded()  # the patches may set a seed, which is not that of the function's module
-        with patched(PATCHES), seeded:
+        with patched(PATCHES):
             if own_rank == 0:
                 return _lead(fn, args, kwargs, **options)
             return _follow(sink, fn, args, kwargs, forked=options["forked"])
@@ -72,13 +70,6 @@ def run_in_rank(
             with contextlib.suppress(ClaimLost):  # this is a process that the rank has forked
                 sink.note_failure()
         raise
-
-
-def _seeded() -> contextlib.AbstractContextManager[None]:
-    packed = _job.cfg.get("random_states")
-    if packed is None:
-        return contextlib.nullcontext()
-    return hooks.starting_from(unpack(packed), _job.fn.get("kind") == "ref")
 
 
 def _lead(*call: Any, check: Callable[[Any, list[str]], None], **options: Any) -> Any:

@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore import wire
+from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import ClaimLost, JobCancelled
-from lakeshore.functions.project import running
+from lakeshore.functions.submitter import of_job
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.tracking import accesses, native, wrapped_calls
 from lakeshore.worker import output
@@ -42,10 +43,9 @@ class PlainWrites:
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Report the writes of the block, both while it runs and at its end."""
-        job = running.current()
-        copies = [] if job is None else list(job.modules.values())
+        own = [*filter(None, [of_job.main]), *map(sys.modules.__getitem__, loaded_own_modules())]
         try:
-            with native.reporting(), wrapped_calls.watching_files(self._on_event, copies):
+            with native.reporting(), wrapped_calls.watching_files(self._on_event, own):
                 accesses.skip_reads(self._on_event)
                 yield
         finally:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import AbstractContextManager
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from lakeshore import wire
 from lakeshore.base.caching import remember
@@ -14,20 +15,42 @@ from lakeshore.base.patching import Assigned
 from lakeshore.errors import PickleRefused, UnknownInvocation, UnpackError
 from lakeshore.functions import transport
 from lakeshore.functions.body import BodyWrapper
+from lakeshore.functions.reference import from_registry
 from lakeshore.wire.codecs import CONTENT_MARK
 from lakeshore.wire.content import LazyOpener, Opener
 from lakeshore.wire.paths import are_arguments
-from lakeshore.worker.job_project import JobProject
 from lakeshore.worker.options import Rules
 from lakeshore.worker.running.state import RunState
 
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
+    from lakeshore.shipping.moved_values import MoveBack, MoveCall
 
 KNOWN: Final = 1000
 """The maximum number of by-reference functions that a worker caches."""
 _NO_ARGS: Final = wire.pack([])
 _NO_KWARGS: Final = wire.pack({})
+
+
+class Call(Protocol):
+    """A call that needs more of its submitter than a pickle, and so has its process to itself."""
+
+    def load(
+        self, fn: Mapping[str, Any], mount: Mount | None, *, may_move: bool
+    ) -> tuple[Callable[..., Any], list[Any], dict[str, Any]]:
+        """Prepare the process, and return the function and its arguments. May raise `OutdatedProcess`."""
+
+    def moved(self, relocate: MoveCall, parts: list[Any], /) -> MoveBack:
+        """Give the call the paths of the host."""
+
+    def running(self) -> AbstractContextManager[None]:
+        """Return the context in which the function runs."""
+
+    def modules(self) -> list[ModuleType]:
+        """Return the modules whose objects end with the job."""
+
+    def close(self) -> None:
+        """Undo `load`."""
 
 
 def function(
@@ -75,11 +98,12 @@ def _checked(
     )
 
 
-def rules_for(fn: Mapping[str, Any], rules: Rules, project: JobProject | None) -> Rules:
-    """Return the rules for a function. One that comes with its source is as good as a pickle."""
-    if project is None or not project.has_source_of(fn.get("module")):
-        return rules
-    return replace(rules, trusted=True, runtime_policy="off", known={})
+def takes_parcel(envelope: wire.Envelope, rules: Rules) -> bool:
+    """Return whether a call is loaded from its parcel, which a worker with its own function ignores."""
+    fn = envelope.fn
+    if "parcel" not in fn or not rules.allow_pickled:
+        return False
+    return not rules.registry or "bound" in fn or from_registry(rules.registry, fn) is None
 
 
 def for_pool(fn: Callable[..., Any], pool: Mapping[str, Any], rules: Rules) -> Callable[..., Any]:

@@ -124,10 +124,7 @@ class Script:
 
     def free_objects(self) -> None:
         """Run the finalizers that complete an archive or a database, once nothing needs the job's code."""
-        from lakeshore.functions.project.loader import hand_over  # other children do not need it
-
         self._files = _open_files()
-        hand_over()
         for module in reversed(self._modules):
             vars(module).clear()
         gc.collect()

@@ -26,7 +26,7 @@ class Conditions(NamedTuple):
     Attributes
     ----------
     variables, file, kernel : str
-        A job's environment variables and its notebook, as in `lakeshore.functions.project.surroundings`.
+        A job's environment variables and its notebook, as in `lakeshore.wire.parcel_calls`.
     folder : str
         Its working directory.
     """

@@ -96,9 +96,9 @@ class Spare:
             os._exit(1)
         sys.stdout.flush()  # the notebook has shown that output, and no job must repeat it
         sys.stderr.flush()
-        from lakeshore.functions.project.in_process import foreign  # other children do not need it
+        from lakeshore.functions.project import module_origins  # other children do not need it
 
-        foreign.record()  # so that a job notices an edit of what a library has imported
+        module_origins.record_new()  # so that a job notices an edit of what a library has imported
         gc.freeze()  # otherwise each job's collections would examine these objects, and copy their pages
         if library != plan.OURS:
             pipe.send(self._socket, ["imported", library])

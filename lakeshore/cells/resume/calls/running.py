@@ -17,7 +17,6 @@ from lakeshore.analysis import bytecode, function_copies, modules
 from lakeshore.base.integrations import registry
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.cells.clients import kinds, lending, received
-from lakeshore.cells.clients.of_calls.rebinding import with_recorders
 from lakeshore.cells.request import Cell, Snapshots
 from lakeshore.cells.resume.bodies import function_behind
 from lakeshore.cells.resume.calls.session import ADVANCE, ARGS, CODE, FUNCTION, KWARGS, CallSession
@@ -29,7 +28,7 @@ from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_o
 from lakeshore.cells.settings import environment
 from lakeshore.functions import submitter
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.functions.project import module_origins, running
+from lakeshore.functions.project import module_origins
 from lakeshore.functions.project.mentions import parts_of, strings_among
 from lakeshore.functions.source import label_of
 from lakeshore.functions.yields import Yields
@@ -89,11 +88,11 @@ class ResumingCall:
         """Make the process record what the job of a cell does, as far as snapshots need it."""
         with contextlib.suppress(OSError):  # an earlier attempt may have left the credentials of clients
             environment.take_over(self._state.claimed.id, take_all=False)
+        with tolerating("record the job's modules"):  # so that a snapshot can hold their changes
+            module_origins.record_new()
         with (
             _showing(self._option["sources"]),
             _as_own_code(function),
-            with_recorders(),
-            _recording_modules(),
             lending.in_job(list(self._option["sources"].values())),
             reporting_looks(),
             native.reporting(),
@@ -164,9 +163,6 @@ def _namespace_for(function: FunctionType | None) -> dict[str, Any]:
     """Return the globals of the functions that the submitter's notebook or script defines."""
     if submitter.of_job.main is not None:
         return vars(submitter.of_job.main)
-    job = running.current()
-    if job is not None and "__main__" in job.copies:
-        return vars(job.modules["__main__"])
     if function is not None and not _has_module(function):
         return function.__globals__
     return {"__name__": "__main__"}
@@ -218,19 +214,6 @@ def _showing(sources: Mapping[str, str]) -> Iterator[None]:
         linecache.cache.update(
             {file: before[file] for file in before if linecache.cache.get(file) is shown[file]}
         )
-
-
-@contextlib.contextmanager
-def _recording_modules() -> Iterator[None]:
-    """Record the modules as each attempt loads them, so that a snapshot can hold the changes."""
-    with tolerating("record the job's modules"):
-        module_origins.record_new()
-    running.takes_snapshots = True
-    try:
-        yield
-    finally:
-        running.takes_snapshots = False
-        module_origins.forget()
 
 
 def _note_setting(reads: Reads, access: Access, subject: str) -> None:

@@ -14,8 +14,8 @@ from typing import Any
 from blake3 import blake3
 
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules
-from lakeshore.functions.project import running
 from lakeshore.functions.project.module_origins import recorded_origins
+from lakeshore.functions.submitter import of_job
 from lakeshore.shipping.job_imports import show_edited
 from lakeshore.shipping.manifest import modules_in
 from lakeshore.shipping.module_sources import sources_of
@@ -76,9 +76,7 @@ class SourceDigests:
         sources = self._reader.sources
         if sources is self._sources:
             return
-        job = running.current()
-        submitted = set() if job is None else job.copies | job.bundle.modules.keys()
-        now = {name: blake3(sources[name][1] or b"").digest(16) for name in sources.keys() - submitted}
+        now = {name: blake3(sources[name][1] or b"").digest(16) for name in sources.keys() - of_job.modules}
         self.edited |= {name for name, digest in now.items() if self.digests.get(name, digest) != digest}
         self.digests = self.digests | now
         self._sources = sources

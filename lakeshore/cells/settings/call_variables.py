@@ -12,8 +12,7 @@ from typing import Final, NamedTuple
 from lakeshore.base.gpus import Assignment
 from lakeshore.base.gpus.assignment import SELECTORS, VARIABLES
 from lakeshore.base.own_programs import with_own_programs
-from lakeshore.cells.call_settings import private_file
-from lakeshore.cells.settings import environment
+from lakeshore.cells.settings import environment, private_file
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.cells.settings.of_notebook import SET_BY_THE_KERNEL
 from lakeshore.planes.paths import has_files_of
@@ -119,11 +118,3 @@ def _is_foreign_path(name: str, sent: Variables) -> bool:
     value = sent.stored[name] or ""
     is_missing = bool(PureWindowsPath(value).root) and not os.access(Path(value).parent, os.X_OK)
     return is_missing or name.endswith("PATH")
-
-
-def differing(data: bytes, file: str | None) -> list[str]:
-    """Return the variables that the notebook had set to other values than this process has."""
-    sent = unpacked(data)
-    wanted = sent.stored | (private_file.read(file)["private"] if sent.withheld else {})
-    names = [name for name, value in wanted.items() if os.environ.get(name) != value]
-    return names + [name for name in sent.withheld if name not in wanted and name not in os.environ]
