@@ -612,7 +612,10 @@ class ChildMain:
             began = time.process_time()
             script = (
                 Script()
-                if is_submitted_call(job.cfg) or has_own_process(job.cfg) or "own_folder" in job.cfg or needs_reader(job)
+                if is_submitted_call(job.cfg)
+                or has_own_process(job.cfg)
+                or "own_folder" in job.cfg
+                or needs_reader(job)
                 else None
             )
             self._script = None if "process" in job.cfg else script

@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import importlib
 from collections import deque
 from collections.abc import Callable, Container, Iterator
-from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -20,9 +18,9 @@ from lakeshore.cells import module_state
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.set_up.input_values import AS_IMPORTED, Inputs
-from lakeshore.functions.project import module_origins, running
+from lakeshore.functions.project import module_origins
 from lakeshore.functions.project.module_origins import Origin, is_same
-from lakeshore.functions.project.module_places import ABSENT, is_data, owners_in, places_of, put
+from lakeshore.functions.project.module_places import ABSENT, is_data, places_of, put
 from lakeshore.functions.project.plain_data import is_small_data
 
 _MOST_LEVELS: Final = 4
@@ -66,22 +64,6 @@ def _with_copies(origin: Origin) -> Iterator[None]:
         module_state.put_back(origin.name, before | unsent)
 
 
-@contextlib.contextmanager
-def keeping_submitted_state(package: str, inputs: Inputs) -> Iterator[None]:
-    """Like `keeping_state`, but in the job of a submitted call, whose modules have no `Origin`."""
-    job = running.current()
-    with contextlib.ExitStack() as stack:
-        if job is not None and "unsent" in job.project:
-            sent = {name for name, module in job.bundle.modules.items() if module.mark}
-            for name in sorted(sent & {*job.modules, *job.changes}):
-                if name.partition(".")[0] == package:
-                    owners = owners_in(importlib.import_module(name))
-                    unsent = job.project["unsent"].get(name, ())
-                    _lend_copies(owners, unsent, stack)
-                    _lend_inputs(owners, inputs.get(name, {}), partial(job.replaced, name), unsent, stack)
-        yield
-
-
 def _lend_inputs(
     owners: dict[str, Any],
     inputs: dict[str, object],
@@ -106,21 +88,6 @@ def _lend_inputs(
 def _take_back(owner: object, name: str, lent: object, before: object) -> None:
     if places_of(owner).get(name, ABSENT) is lent:  # otherwise the call has assigned the place
         put(owner, name, before)
-
-
-def _lend_copies(owners: dict[str, Any], unsent: Container[str], undo: contextlib.ExitStack) -> None:
-    """Give a module copies of its data until `undo` is closed, which also reverts assignments."""
-    for start, owner in owners.items():
-        before = {name: value for name, value in places_of(owner).items() if start + name not in unsent}
-        undo.callback(_restore, owner, before)
-        _restore(owner, {name: _copy(value, _MOST_LEVELS) for name, value in before.items()})
-
-
-def _restore(owner: object, values: dict[str, Any]) -> None:
-    present = places_of(owner)
-    for name, value in values.items():
-        if present.get(name, ABSENT) is not value:
-            put(owner, name, value)
 
 
 def _fill_in(instance: object, changed: object) -> None:

@@ -3,7 +3,6 @@
 import os
 from typing import Any, Final
 
-from lakeshore.cells.call_settings.features import IN_CALLS
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.cells.settings.process_settings import is_equal
 
@@ -40,7 +39,6 @@ def _get_rc(matplotlib: Any) -> dict[str, Any]:
 
 
 def _put_rc(matplotlib: Any, changed: dict[str, Any]) -> None:
-    # A call has no shell for the inline backend. Its worker chooses Agg, and displays the figures.
     is_possible = "backend" in changed or os.environ.get("MPLBACKEND") != "agg"
     if is_possible and _get_rc(matplotlib).get("backend") != changed.get("backend"):
         matplotlib.use(changed.get("backend", INLINE_BACKEND))
@@ -48,5 +46,3 @@ def _put_rc(matplotlib: Any, changed: dict[str, Any]) -> None:
 
 
 SETTINGS.add("matplotlib", Setting("matplotlib rcParams", _get_rc, _put_rc))
-# A call has no shell for the inline backend, and its worker displays the figures.
-IN_CALLS.add("matplotlib", Setting("matplotlib rcParams", _get_style, _put_style))

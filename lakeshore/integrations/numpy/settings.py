@@ -1,9 +1,7 @@
 """NumPy's options for printing and for errors, and its global random generator."""
 
-import sys
 from typing import Any
 
-from lakeshore.cells.call_settings.features import PER_THREAD
 from lakeshore.cells.generators import GLOBAL_GENERATORS, OBJECTS, Generator, derived_seed
 from lakeshore.cells.settings.base import SETTINGS, Setting
 
@@ -15,13 +13,6 @@ def _get_options(numpy: Any) -> tuple[dict[str, Any], dict[str, str]]:
 def _put_options(numpy: Any, value: tuple[dict[str, Any], dict[str, str]]) -> None:
     printing, errors = value
     numpy.set_printoptions(**printing)
-    numpy.seterr(**errors)
-
-
-def _put_in_thread(numpy: Any, value: tuple[dict[str, Any], dict[str, str]]) -> None:
-    printing, errors = value
-    if "numpy._core.printoptions" in sys.modules:  # before NumPy 2.1, all threads share these options
-        numpy.set_printoptions(**printing)
     numpy.seterr(**errors)
 
 
@@ -62,4 +53,3 @@ GLOBAL_GENERATORS.add(
 )
 OBJECTS.add("numpy.random:BitGenerator", _move_bits)  # each `Generator` has one
 OBJECTS.add("numpy.random:RandomState", _move_legacy)
-PER_THREAD.add("numpy", Setting("NumPy settings", _get_options, _put_in_thread))

@@ -7,7 +7,6 @@ and training would silently have no effect. These settings therefore only fail, 
 from typing import Any, Final
 
 from lakeshore.base.processes.identity import this_process
-from lakeshore.cells.call_settings.features import IN_CALLS
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.errors import NotSupported
 
@@ -34,4 +33,3 @@ def _check_has_no_holder(_: object, holder: str | None) -> None:
 
 
 SETTINGS.add(PRIMITIVES, Setting(_NAME, _check_is_empty, _check_has_no_holder))
-IN_CALLS.add(PRIMITIVES, Setting(_NAME, _holder, _check_has_no_holder))

@@ -6,7 +6,6 @@ import operator
 import sys
 from typing import Any, Final
 
-from lakeshore.cells.call_settings.features import PER_THREAD
 from lakeshore.cells.generators import GLOBAL_GENERATORS, OBJECTS, Generator, derived_seed
 from lakeshore.cells.settings import unread
 from lakeshore.cells.settings.base import RECORDERS, SETTINGS, Setting, used_names
@@ -63,16 +62,6 @@ def _put_settings(torch: Any, value: dict[str, Any]) -> None:
         torch.backends.cudnn.deterministic, torch.backends.cudnn.benchmark = value["cudnn"]
     if "print" in changed:
         torch.set_printoptions(**value["print"])
-
-
-def _get_in_thread(torch: Any) -> dict[str, Any]:
-    return {"grad": torch.is_grad_enabled(), "device": default_device.read(torch)}
-
-
-def _put_in_thread(torch: Any, value: dict[str, Any]) -> None:
-    torch.set_grad_enabled(value["grad"])
-    if "device" in value:
-        default_device.write(torch, value["device"])
 
 
 @functools.cache
@@ -211,4 +200,3 @@ for _setting in (
 ):
     SETTINGS.add("torch", _setting._replace(is_sent=False))
 SETTINGS.add("torch.cuda", Setting("current GPU", _get_gpu, lambda m, gpu: m.set_device(gpu), is_sent=False))
-PER_THREAD.add("torch", Setting("PyTorch settings", _get_in_thread, _put_in_thread))
