@@ -203,19 +203,22 @@ class _Calls:
 
     def _settings(self) -> dict[str, Any]:
         """Return the generators and, in a notebook, the settings of libraries."""
-        states = {process_settings.generator_label(name): each for name, each in generators.states().items()}
-        values = process_settings.read() if is_in_notebook() else states
-        if self._first.options.ranks:  # as under torchrun, ranks without a seed draw their own numbers
-            seeded = randomness.seeded()
-            if seeded and fixed_ranks.is_seeded_by_rank(self._first.fn):
-                seeded = set()
-                if getattr(self._first.fn, "__module__", None) == "__main__":
-                    warn_user(
-                        "the seed depends on RANK, but it was set before the ranks exist, so they start "
-                        "without a seed. Set it inside the function"
-                    )
-            left = states.keys() - set(map(process_settings.generator_label, seeded))
-            values = {label: value for label, value in values.items() if label not in left}
+        states, has_ranks = generators.states(), bool(self._first.options.ranks)
+        values = process_settings.read() if is_in_notebook() else {}
+        # As under torchrun, ranks without a seed draw their own numbers. Neither must a program's job import
+        # a library only for a state that nobody knows.
+        sent = randomness.seeded() if has_ranks or not values else set(states)
+        if sent and has_ranks and fixed_ranks.is_seeded_by_rank(self._first.fn):
+            sent = set()
+            if getattr(self._first.fn, "__module__", None) == "__main__":
+                warn_user(
+                    "the seed depends on RANK, but it was set before the ranks exist, so they start without "
+                    "a seed. Set it inside the function"
+                )
+        for name, state in states.items():
+            values[process_settings.generator_label(name)] = state
+            if name not in sent:
+                del values[process_settings.generator_label(name)]
         return {Kind.SETTING.name_for(label): value for label, value in values.items()}
 
     def _check(self, calls: Sequence[Thunk], *, is_far: bool) -> None:
