@@ -59,7 +59,13 @@ from lakeshore.cells.pickling.table import LONG_TEXT, LONG_TUPLE, Table
 from lakeshore.cells.trained.left_behind import LeftBehind, Unsent, hook_items, is_hook_table
 from lakeshore.functions import built_modules, capture, deferred, named_types, windows
 from lakeshore.functions.pickler import Culprit, Pickler
-from lakeshore.functions.project.module_origins import Place, is_as_imported, is_replacement, origin_of, recorded_origins
+from lakeshore.functions.project.module_origins import (
+    Place,
+    is_as_imported,
+    is_replacement,
+    origin_of,
+    recorded_origins,
+)
 from lakeshore.functions.project.module_places import is_data
 from lakeshore.functions.reducers import copy_of_cache
 from lakeshore.functions.reference import is_installed_global, reference_of

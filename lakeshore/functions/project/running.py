@@ -1,5 +1,0 @@
-Job = object
-
-
-def current():
-    return None
