@@ -6,7 +6,6 @@ this file is imported, so this also holds for code at the top level of a test mo
 
 from __future__ import annotations
 
-import functools
 import gc
 import itertools
 import logging
@@ -30,7 +29,7 @@ from released.test_pickled_names import LOOKED_UP, PICKLED, pairs
 from support import long_form, outcomes
 from support.chromium import chromium
 
-from lakeshore.analysis import editable, modules
+from lakeshore.analysis import modules
 from lakeshore.cells import generators
 
 _HOME = Path(tempfile.mkdtemp(prefix="lakeshore-tests-"))
@@ -106,16 +105,9 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(outcomes.Recorder(Path(path)))
 
 
-def _count_as_installed() -> None:
-    """Let the job functions of test files be plain calls, although this checkout is an editable package."""
-    roots_at, is_editable_at = editable._roots_at, modules._is_editable_at
-    editable._roots_at = functools.wraps(roots_at)(
-        lambda top, at: () if top == "tests" else roots_at(top, at)
-    )
-    modules._is_editable_at = lambda name, at: name.partition(".")[0] != "tests" and is_editable_at(name, at)
-
-
-_count_as_installed()
+# This checkout is an editable package, whose functions would be sent as parcels. Those of test files are to
+# be plain calls, like the functions that every worker has.
+modules._STANDARD_OR_OURS |= {"tests"}
 
 
 def pytest_unconfigure() -> None:

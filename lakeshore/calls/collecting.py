@@ -15,6 +15,7 @@ from lakeshore.analysis.module_source import modules_imported
 from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.cell_jobs.client.code import Code
 from lakeshore.cell_jobs.client.collector import Collector
+from lakeshore.cell_jobs.client.inputs import used_modules
 from lakeshore.cell_jobs.client.modules import Modules
 from lakeshore.cell_jobs.held.job_inputs import JobInputs
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
@@ -22,6 +23,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.functions.project import sources
 from lakeshore.functions.project.bundle import Bundle
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME, READS_PACKAGE_DATA, parts_of, strings_among
+from lakeshore.functions.uses import imports_of
 
 _LONGEST_TEXT: Final = 4096
 
@@ -75,6 +77,12 @@ class CallCollector(Collector):
         }
         namespace = self._table.namespace
         return [obj for obj in found.values() if type(obj) is FunctionType and obj.__globals__ is namespace]
+
+    def used_modules(self) -> set[str]:
+        """Return the modules that the calls refer to or import."""
+        probes = (probe for name, probe in self.packer.probes.items() if name in self.firm)
+        imports = (imports_of(each.__code__) for probe in probes for each in probe.functions)
+        return used_modules(self.code, self).union(*imports)
 
     def all_texts(self) -> set[str]:
         """Return the strings in the calls and in their code, which may name files or variables."""

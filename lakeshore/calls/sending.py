@@ -30,7 +30,7 @@ from lakeshore.base.warning import warn_user
 from lakeshore.calls import environment, randomness
 from lakeshore.calls.collecting import CallCollector
 from lakeshore.calls.head import Head, StoredRecord
-from lakeshore.cell_jobs.client.inputs import check_far_clients, used_modules
+from lakeshore.cell_jobs.client.inputs import check_far_clients
 from lakeshore.cell_jobs.client.refusal import refuse_losses
 from lakeshore.cells import generators
 from lakeshore.cells.clients import credentials, lending
@@ -40,7 +40,7 @@ from lakeshore.cells.pickling.picklers import Probe, can_pickle
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.settings import arguments, process_settings, unread
 from lakeshore.errors import CaptureError, PackError
-from lakeshore.functions import fixed_ranks, transport, uses
+from lakeshore.functions import fixed_ranks, transport
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.envelopes import Described
 from lakeshore.functions.plain import Arguments
@@ -422,7 +422,7 @@ class _Calls:
             "qualname": qualname_of(call.fn),
             "where": where(body),
             "runtime": dict(transport.RUNTIME),
-            "modules": sorted(uses.installed(used_modules(self._collector.code, self._collector))),
+            "modules": sorted(self._collector.used_modules()),
         }
 
     @functools.cached_property

@@ -107,7 +107,7 @@ class _Job:
 
     @functools.cached_property
     def omitted_set_up(self) -> dict[str, str]:
-        """The statements that may have set up the job's libraries and are not repeated, with their packages."""
+        """The unrepeated statements that may have set up the job's libraries, with their packages."""
         used = [name for probe in self._probes for name in probe.used]
         used += [name for code in self._collector.codes for name in modules_imported(code)]
         used += [name for origin in self._origins for name in origin.imports]

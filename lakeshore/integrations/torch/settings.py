@@ -53,7 +53,9 @@ def _put_settings(torch: Any, value: dict[str, Any]) -> None:
     changed = {name for name in value if value[name] != now.get(name)}
     value = now | value
     torch.set_default_dtype(value["dtype"])
-    _put_in_thread(torch, value)
+    torch.set_grad_enabled(value["grad"])
+    if "device" in value:
+        default_device.write(torch, value["device"])
     if changed & {"deterministic", "warn_only"}:
         torch.use_deterministic_algorithms(value["deterministic"], warn_only=value.get("warn_only", False))
     if "matmul" in changed and value["matmul"] is not None:

@@ -8,10 +8,10 @@ from types import ModuleType
 
 import numpy as np
 import pytest
+from lakeshore.functions.project.watch import Contents, Overview, Watch
 
 from lakeshore.functions.project.fingerprints import fingerprint, remembering
 from lakeshore.functions.project.plain_data import MOST_ITEMS
-from lakeshore.functions.project.watch import Contents, Overview, Watch
 
 CHANGES = {
     "a number": lambda row: row.update(weight=row["weight"] / 2),

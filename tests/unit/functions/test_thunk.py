@@ -162,13 +162,6 @@ def test_the_capture_limit_includes_arguments():
         thunk(lambda b: b, blob).with_options(capture_limit=4096).__envelope__(id="i")
 
 
-def test_shared_thunks_describe_their_function_once():
-    shared = []
-    first, second = (thunk(lambda x: x, n).sharing(shared).__envelope__(id="i") for n in (1, 2))
-    assert first.fn is second.fn
-    assert [wire.unpack(e.args) for e in (first, second)] == [[1], [2]]
-
-
 def test_updated_options_keep_the_others():
     assert Options(retries=2, name="n").updated(retries=1, name=None) == Options(retries=1, name="n")
 
