@@ -86,7 +86,7 @@ class PlainPickler(Pickler):
             if is_own(obj):
                 raise NeedsParcel
         elif issubclass(kind, type):
-            self._has_classes = self._has_classes or capture.travels(obj)
+            self._has_classes |= getattr(obj, "__module__", "") != "builtins" and capture.travels(obj)
         elif (role := _role_of(kind)) is Role.ARRAY:
             if self._memories.setdefault(id(_memory_of(obj)), obj) is not obj:
                 raise NeedsParcel
