@@ -1,4 +1,4 @@
-"""The calls that `make_calls.py` has queued with 0.6.0 run, although the notebook's neighboring modules are gone."""
+"""The calls that `make_calls.py` has queued with 0.6.0 run, even without their neighboring modules."""
 
 import shutil
 import subprocess
