@@ -34,6 +34,7 @@ MAIN_PATH = (
     "tests/unit/cells/resume/",
     "tests/unit/cli/test_submit.py",
     "tests/differential/test_calls.py",
+    "tests/differential/test_graphs.py",
     "tests/integration/notebooks/test_notebook_cells.py",
     "tests/integration/worker/test_resumed_calls.py",
     "tests/libraries/test_debug",
