@@ -5,7 +5,10 @@
 
 from __future__ import annotations
 
+import functools
+import io
 import itertools
+import pickle
 from collections.abc import Iterator
 from typing import Any
 
@@ -58,3 +61,32 @@ def _call(kind: type, arguments: tuple[Any, ...], options: dict[str, bool]) -> A
 
 def _choices(kind: type, arguments: tuple[Any, ...], taken: int) -> Iterator[Any]:
     return advanced(kind(*arguments), taken)
+
+
+# The large containers in the pickles of calls and results.
+
+
+class _Container(pickle.Unpickler):
+    """The unpickler of a container, after it has loaded the `root`."""
+
+    def __init__(self, buffers: list[Any], outside: list[object]) -> None:
+        super().__init__(io.BytesIO(buffers[0]), buffers=buffers[1:])
+        self._outside = outside
+        self.root = self.load()
+
+    def persistent_load(self, number: int) -> object:
+        return self._outside[number]
+
+    @functools.cached_property
+    def places(self) -> dict[int, Any]:
+        return self.memo.copy()
+
+
+def load_container(buffers: list[Any], outside: list[object]) -> _Container:
+    """Load a container from its pickle, which is followed by its own buffers."""
+    return _Container(buffers, outside)
+
+
+def member(container: _Container, index: int) -> object:
+    """Return an object within a container."""
+    return container.places[index]

@@ -84,6 +84,7 @@ MOVES: Final = (
     Move("cells.trained.seeds", "integrations.keras.pickling", "load_custom load_layer"),
     Move("cells.updates", "integrations.torch.tensors", "set_tensor"),
     Move("cells.views", "integrations.numpy.pickling", "view"),
+    Move("functions.separate", "stored_loaders", "load_container member"),
     Move("functions.columns", "integrations.numpy.functions", "fill_objects"),
     Move("functions.reducers", "integrations.torch.functions", "make_tensor"),
     Move("patching", "base.patching", "_Mark"),

@@ -488,11 +488,3 @@ def _find_editable(name: str) -> ModuleSpec | None:
             if spec is not None:
                 return spec
     return None
-
-
-def is_global(definition: Any) -> bool:
-    """Return whether `pickle` finds a function or a class under its name."""
-    found: Any = sys.modules[definition.__module__]
-    for name in definition.__qualname__.split("."):
-        found = getattr(found, name, None)
-    return found is definition

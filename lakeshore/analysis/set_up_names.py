@@ -24,8 +24,6 @@ _SETTER: Final = re.compile(
     r"|(?!get).*([sS]eed(?<!initial_seed)|_limits?$)"
 )
 """Names that announce a set-up. Only these are recognized in compiled code, whose state cannot be seen."""
-SEEDS: Final = re.compile(r"[Ss]eed|set_?state")
-"""A part of the name of a function that may set the state of a random generator."""
 _ACTION: Final = re.compile(r"(^|_)(download|log|login|save|write|dump|show|plot|print|finish|close)(_|$)")
 """Names of calls that are made for what they do outside the process, whatever they also remember."""
 

@@ -6,17 +6,14 @@ pattern may also match within a string or a comment, so use them where one name 
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import functools
 import importlib.util
 import re
-from collections import Counter
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from lakeshore.analysis.module_source import has_effect
-from lakeshore.analysis.parsing import parse_source, without_warnings
+from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import DEFINITIONS
 
 _IMPORT: Final = re.compile(r"import\b[ \t]*(\((?:#[^\n]*+|[^)#]){0,10000}+\)|[^\n;#]*)")
@@ -24,8 +21,6 @@ _BEFORE_IMPORT: Final = re.compile(r"(?:^|[:;])\s*+(?:lazy\s+)?(?:from\s*+([\w.]
 _LONGEST_START: Final = 400
 _COMMENT: Final = re.compile(r"#.*")
 _STRING: Final = re.compile(r"""["']([\w.:]{1,200})(?=["'{])""")
-_CONSTANT: Final = re.compile(r"\n(\w+)(?: *:[^=\n]+)? *= *([-\d.'\"TFN][^\n]{0,200})(?=\n)")
-_ASSIGNED: Final = re.compile(r"\n[ \t]*+(\w++)(?: *:[^=\n]+)? *[-+*/|]*=")
 _OF_MACHINE: Final = re.compile(
     rb"environ|getenv|is_available|device_count|cpu_count|get_rank|get_world_size|gethostname|getpid|"
     rb"Accelerator|PartialState|devices\(|expanduser|home\(|cwd\("
@@ -66,22 +61,6 @@ def imports_in(source: bytes, package: str) -> frozenset[str]:
 def strings_in(source: bytes) -> frozenset[str]:
     """Return the string literals that may be the name of a module or of an environment variable."""
     return frozenset(_STRING.findall(_text(source)))
-
-
-@functools.lru_cache(maxsize=_CACHED)
-def constants_in(source: bytes) -> Mapping[str, Any]:
-    """Return the globals whose only assignment is a number, a string or the like, with those values."""
-    text = f"\n{_text(source)}\n"
-    found = _CONSTANT.findall(text)
-    if not found or "import *" in text:
-        return {}
-    assignments = Counter(_ASSIGNED.findall(text))
-    constants = {}
-    for name, literal in found:
-        if assignments[name] == 1:
-            with contextlib.suppress(SyntaxError, ValueError, TypeError), without_warnings():
-                constants[name] = ast.literal_eval(literal)
-    return constants
 
 
 def depends_on_machine(source: bytes) -> bool:

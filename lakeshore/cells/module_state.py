@@ -178,7 +178,7 @@ def _is_sendable(origin: Origin, place: Place, can_send: CanSend) -> bool:
 
 def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
     """Return whether the other process must use the value that its own import has computed."""
-    if origin.is_rebound(place):
+    if origin.is_rebound(place) or _is_before_reload(place.value):
         return False
     is_of_function = place.path.endswith("defaults__")
     if not is_data(place.value) or (is_of_function and place.value is None):
@@ -198,6 +198,14 @@ def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
         if "." in place.path and _is_credential(item):  # a global is stored like a variable
             return True
     return False
+
+
+def _is_before_reload(value: Any) -> bool:
+    """Return whether a reload has replaced a definition, which another module had imported by name."""
+    if not issubclass(type(value), (type, FunctionType)) or not is_own(sys.modules.get(value.__module__)):
+        return False
+    is_reloaded = value.__qualname__ in origin_of(value.__module__).reloaded
+    return is_reloaded and vars(sys.modules[value.__module__]).get(value.__qualname__) is not value
 
 
 def _may_have_changed(origin: Origin, place: Place) -> bool:

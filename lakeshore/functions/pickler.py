@@ -37,24 +37,20 @@ from lakeshore.functions import (
     markers,
     named_types,
     outlines,
-    process_objects,
     reducers,
     registries,
     windows,
     wrappers,
 )
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.functions.branches import heavy_branches
 from lakeshore.functions.columns import Columns
 from lakeshore.functions.completions import COMPLETIONS, Completion, left_parts
 from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.library_modules import reduce_library_module
 from lakeshore.functions.reference import by_reference, goes_by_value
-from lakeshore.functions.separate import Entangled, SeparatingPickler
 from lakeshore.functions.source import Block, block_of, extra_globals, traveling_file
 from lakeshore.functions.uses import module_of
 from lakeshore.wire.large import LARGE
-from lakeshore.wire.memo import Memo
 
 PROTOCOL = 5
 """The pickle protocol that every supported Python reads."""
@@ -149,8 +145,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """
 
     dispatch_table = cloudpickle.Pickler.dispatch_table.new_child(reducers.BY_TYPE)
-    keeps_containers = False
-    """Whether large containers stay inside the pickle, instead of getting their own."""
     is_for_variables = False
     """Whether the pickle may name the user's modules."""
     evaluates_annotations = False
@@ -171,7 +165,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.columns = Columns()
         if splits is not None:
             buffer_callback = functools.partial(_keep_inside, self.buffers, self.columns, splits, least_bytes)
-        self._buffer_callback = buffer_callback
         super().__init__(file, protocol=PROTOCOL, buffer_callback=buffer_callback)
         self._splits = splits
         self._least_bytes = least_bytes
@@ -265,8 +258,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return copyreg.__newobj__, (kind, *obj.args), vars(obj)  # type: ignore[attr-defined]
             if (kind.__module__, kind.__name__) == ("sqlite3", "Row"):
                 return reducers.make_row, (obj.keys(), tuple(obj))
-            if (own := process_objects.reduce(obj)) is not None:
-                return own
             if type(kind) is ABCMeta and kind in wrappers.MANAGERS:
                 self._of_managers.add(id(vars(obj).get("func")))
             self.last = obj
@@ -312,14 +303,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             self.leave(f"the current value of the compiled code's global variable `{name}`")
         return built_modules.reduce_member(build, member)
 
-    def framed(self, value: object) -> object:
-        """Return what `apart` pickles for a value."""
-        return value
-
-    def fresh(self, *args: Any, **kwargs: Any) -> Self:
-        """Return a new pickler with the same rules."""
-        return type(self)(*args, **kwargs)
-
     def _with_registration(self, cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
         """Add a class's outline and registry entries, in two places that cloudpickle itself ignores."""
         make, args, (attributes, *_), *rest = reduced
@@ -329,55 +312,30 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             args = (*args[:-1], outlines.outline_of(cls, attributes))
         return make, args, (attributes, registries.entries_of(cls)), *rest
 
-    def apart(
-        self, value: object, file: SmallFile, memo: Memo[Any] | None = None
-    ) -> tuple[Self, bytes, list[memoryview]]:
+    def apart(self, value: object, file: SmallFile) -> tuple[Self, bytes, list[memoryview]]:
         """Pickle a value into this pickler's `file`. Return the final pickler, the pickle and its buffers.
 
-        A large value is pickled in parts: its data is in buffers, which pickles that differ elsewhere share.
-        Small buffers, such as the trees of a random forest, are combined. `memo` has earlier parts.
+        The data of a large value is in buffers, which pickles that differ elsewhere share. Small buffers,
+        such as the trees of a random forest, are combined.
         """
         file.is_too_large = self._needs_parts
         try:
             with contextlib.suppress(_Full):
-                self._dump_framed(value, self, file)
+                self.dump(value)
                 return self, file.getvalue(), self.buffers
         finally:
             file.is_too_large = None  # a reference cycle would keep the value alive
-        memo = memo or Memo()
-        memo.age()
+        rest = io.BytesIO()
+        finer = type(self)(rest, self._label, splits=self._splits, least_bytes=_BUNDLED_BYTES)
         try:
-            finer, data = self._in_parts(value, memo)
-        except Entangled:
-            finer, data = self._in_parts(value, None)
-        if len(data) >= LARGE // 2 and not self.keeps_containers:
-            with contextlib.suppress(Exception):  # the search reads users' objects, and only saves space
-                finer, data = self._in_parts(value, memo, heavy_branches(value))
-        return finer, *bundles.bundled(data, finer.buffers)
-
-    def _dump_framed(self, value: object, dumper: pickle.Pickler, file: io.BytesIO) -> None:
-        """Write a value for `apart`, with this pickler or with one that follows its rules."""
-        dumper.dump(self.framed(value))
+            finer.dump(value)
+        finally:
+            self.last = finer.last
+        return finer, *bundles.bundled(rest.getvalue(), finer.buffers)
 
     def _needs_parts(self, size_bytes: int) -> bool:
         least_bytes = bundles.LEAST_BYTES if self.buffers else LARGE
         return size_bytes >= least_bytes and self._splits is not None and self._splits()
-
-    def _in_parts(
-        self, value: object, memo: Memo[Any] | None, branches: Iterable[object] = ()
-    ) -> tuple[Self, bytes]:
-        file = io.BytesIO()
-        finer = self.fresh(file, self._label, splits=self._splits, least_bytes=_BUNDLED_BYTES)
-        assert finer._buffer_callback is not None
-        dumper: pickle.Pickler = finer
-        if not self.keeps_containers:
-            dumper = SeparatingPickler(file, finer, finer._buffer_callback, memo, branches)
-        try:
-            with panics.AsErrors():
-                finer._dump_framed(value, dumper, file)
-        finally:
-            self.last = finer.last
-        return finer, file.getvalue()
 
     def _is_standard_stream(self, obj: object) -> bool:
         """Return whether an object stands for the stream with the same name in the other process."""
@@ -420,7 +378,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._has_whole_module = True
         hidden = ("__builtins__", "__loader__", "__spec__", "__cached__")
         state = {name: value for name, value in vars(module).items() if name not in hidden}
-        process_objects.replace_among(state)
         return ModuleType, (module.__name__,), state
 
     def _dynamic_function_reduce(self, func: FunctionType) -> Any:
@@ -445,7 +402,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             taken |= {name: windows.as_imported(name, taken[name], func.__globals__, file) for name in taken}
         if library is not None:
             taken.clear()
-        process_objects.replace_among(taken)
         block = block_of(func.__code__)
         if block is not None and self._source_bytes + len(block.text) <= SOURCE_BYTES:
             block = block._replace(file=self._traveling_file(block.file))
@@ -644,7 +600,7 @@ class Unpickler(windows.Unpickler):
         self._makers.clear()
 
     def persistent_load(self, loaded: Any) -> Any:
-        """Return an object of a `SeparatingPickler`, whose persistent id loads as the object itself."""
+        """Return a large container of a stored pickle, whose persistent id loads as the container itself."""
         return loaded
 
     def load(self) -> Any:

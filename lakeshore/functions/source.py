@@ -240,11 +240,6 @@ def block_of(code: CodeType) -> Block | None:
     return block
 
 
-def known_blocks() -> list[tuple[CodeType, Block]]:
-    """Return the results of `block_of` for the code that still exists."""
-    return [(code, block) for ref in _blocks.keyrefs() if (code := ref()) and (block := _blocks.get(code))]
-
-
 def _lines_around(code: CodeType) -> list[str]:
     lines = linecache.getlines(code.co_filename)
     if code.co_name != "<lambda>" or not lines:

@@ -62,7 +62,7 @@ __all__ = ["capture_report", "describe", "resolve"]
 
 WARN_BYTES = 1 << 20
 _IN_PARTS = "pickle in parts"
-"""The `kind` of a pickle that has separate containers."""
+"""The `kind` of a pickle whose buffers are stored in pieces."""
 
 RUNTIME = {
     "python": platform.python_version(),
@@ -144,7 +144,7 @@ def by_value(
     pickler = kind(file, label_of(fn), splits=None if split is None else split.is_possible)
     call = functools.partial(body, *args, **kwargs) if args or kwargs else body
     try:
-        pickler, blob, buffers = pickler.apart(call, file, None if split is None else split.pickles)
+        pickler, blob, buffers = pickler.apart(call, file)
     except PlaneUnavailable:  # from asking the plane whether it stores content
         raise
     except Exception as error:  # a user's object may raise anything when pickled
@@ -152,7 +152,8 @@ def by_value(
             raise NeedsParcel from None
         raise refusal(body, args, kwargs, pickler.last, error, _fails) from error
     used = pickler.uses() if isinstance(pickler, PlainPickler) else Uses()
-    if is_plain and pickler.left_behind:
+    # A parcel stores a long list once, whatever the other arguments are.
+    if is_plain and (pickler.left_behind or (file.is_full and len(blob) >= LARGE and (args or kwargs))):
         raise NeedsParcel
     used.check()  # before the trial, which may open a client
     # Loading large data takes long, so a batch tries only its first call with these modules.

@@ -165,8 +165,6 @@ class Split:
         Returns a user-facing name for the object that a part came from.
     has_containers : bool
         Whether a container was stored whole, so that the next value is worth searching for it.
-    pickles : Memo
-        What the pickler of functions has made of large objects.
     trials : set
         The modules of each pickle that was loaded as a trial.
     """
@@ -176,7 +174,6 @@ class Split:
         self.parts: dict[str, Part] = {}
         self.label: Callable[[object], str] = _unnamed
         self.has_containers = False
-        self.pickles: Memo[Any] = Memo()
         self.trials: set[frozenset[str]] = set()
         self._earlier = None if folder is None else Earlier(folder)
         self._known: Memo[_Known] = Memo()
@@ -199,7 +196,6 @@ class Split:
     def forget(self) -> None:
         """Clear the cached hashes, because the objects may have been modified in place."""
         self._known.expire()
-        self.pickles.expire()
         self._buffers.clear()
 
     def add(self, source: Source, origin: object) -> str:

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
 T = TypeVar("T")
-_MOST_IDLE_JOBS: Final = 8
 _UNCHANGING: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
@@ -19,7 +18,6 @@ class _Entry(Generic[T]):
     result: T
     items: list[Any] | None = None
     is_current: bool = True
-    idle_jobs: int = 0
 
 
 class Memo(Generic[T]):
@@ -35,7 +33,6 @@ class Memo(Generic[T]):
         entry = self._entries.get(id(value))
         if entry is None:
             return None
-        entry.idle_jobs = 0
         if not entry.is_current:
             assert entry.items is not None
             entry.is_current = len(value) == len(entry.items) and all(map(operator.is_, value, entry.items))
@@ -44,13 +41,6 @@ class Memo(Generic[T]):
     def put(self, value: object, result: T) -> None:
         """Remember the result for an object."""
         self._entries[id(value)] = _Entry(value, result)
-
-    def age(self) -> None:
-        """Begin another job. Objects that no recent job has used may be temporary, so they are released."""
-        for key, entry in list(self._entries.items()):
-            entry.idle_jobs += 1
-            if entry.idle_jobs > _MOST_IDLE_JOBS:
-                del self._entries[key]
 
     def expire(self) -> None:
         """Prepare for user code to run. Only lists of plain values are kept, as their changes are visible."""

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from lakeshore.analysis.modules import is_users_definition
 from lakeshore.analysis.parsing import parse_source
-from lakeshore.analysis.parts import container_base
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.analysis.source_scan import depends_on_machine
 from lakeshore.base.credentials import is_possible_credential
@@ -55,25 +54,6 @@ def may_be_sent(origin: Origin, place: Place) -> bool:
     parts = parts_of([value])
     has_tokens = any(type(part) is object for part in parts)
     return not (has_tokens or depends_on_machine(origin.source) or any(map(_is_of_machine, parts)))
-
-
-def may_expose_credential(origin: Origin, place: Place) -> bool:
-    """Return whether a value may hold a credential, and may differ only because a library has used its parts.
-
-    An HTTP session, for example, collects cookies.
-    """
-    if origin.has_other_outline(place):
-        return False
-    has_librarys_objects = any(map(_is_librarys_object, parts_of([place.value])))
-    return has_librarys_objects and is_possible_credential(place.path, place.value)
-
-
-def _is_librarys_object(value: object) -> bool:
-    kind = type(value)
-    is_table = container_base(kind) is not None or hasattr(kind, "__array__")
-    home = getattr(kind, "__module__", "")
-    is_plain = is_table or home in ("types", "argparse") or is_users_definition(kind)
-    return not is_plain and can_change(value)
 
 
 def is_token(value: object) -> bool:

@@ -1,12 +1,10 @@
-"""Each process has its own ``mp``, whose precision travels as a setting. Its functions refer to it too."""
+"""mpmath's constants, which belong to the context ``mp``."""
 
 import operator
 import sys
 from typing import Any
 
 from lakeshore.functions.completions import COMPLETIONS, Sender
-from lakeshore.functions.markers import Place
-from lakeshore.functions.process_objects import PROCESS_OBJECTS
 
 
 def _reduce_constant(constant: Any, _: Sender) -> tuple[Any, ...] | None:
@@ -17,4 +15,3 @@ def _reduce_constant(constant: Any, _: Sender) -> tuple[Any, ...] | None:
 
 
 COMPLETIONS.add("mpmath.ctx_mp_python:_constant", _reduce_constant)
-PROCESS_OBJECTS.add("mpmath:MPContext", Place("mpmath", ("mp",)))

@@ -12,8 +12,6 @@ from lakeshore.base.integrations.registry import package_of
 from lakeshore.functions.attributes import assigned, picklable
 from lakeshore.functions.completions import COMPLETIONS, Sender
 from lakeshore.functions.layouts import LAYOUTS, Layout
-from lakeshore.functions.markers import Place
-from lakeshore.functions.process_objects import GENERATORS
 
 _HOOKS: Final = frozenset({"__reduce_ex__", "__reduce__", "__getstate__", "__setstate__"})
 _OF_NUMPY: Final = ("_mask", "_sharedmask", "_fill_value", "_mmap")
@@ -64,5 +62,4 @@ def _is_numpys(kind: type) -> bool:
 
 
 COMPLETIONS.add("numpy:ndarray", _reduce_subclass)
-GENERATORS.add("numpy.random:RandomState", Place("numpy.random.mtrand", ("_rand",)))
 LAYOUTS.add("numpy:ndarray", _Arrays())
