@@ -11,7 +11,7 @@ import os
 import re
 import sys
 from pathlib import PurePath
-from types import GeneratorType, ModuleType, SimpleNamespace
+from types import FunctionType, GeneratorType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from lakeshore.analysis.editable import is_editable
