@@ -37,8 +37,7 @@ def test_two_jobs_give_the_result_of_a_direct_call(nb, name):
     nb.enter(files, cell)
     assert nb.call(f"[{call}, {call}]") == [result, result]
     assert nb.kernel.value(then) is True
-    if "cloudpickle" not in name:  # there, a plain kernel loses the state, but released jobs did not
-        assert nb.kernel.literal(call) == result
+    assert nb.kernel.literal(call) == result
 
 
 @pytest.mark.parametrize("name", SITUATIONS)

@@ -12,8 +12,8 @@ from support.stored_texts import assert_not_stored
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, thunk, wire
 from lakeshore.base import posix
-from lakeshore.cells.call_settings import private_file, variables
-from lakeshore.cells.settings import of_notebook
+from lakeshore.cells.settings import call_variables as variables
+from lakeshore.cells.settings import of_notebook, private_file
 
 SECRET = "tulip-" + os.urandom(6).hex()
 PRELUDE = """import os, sys, logging, lakeshore
@@ -72,7 +72,7 @@ def envelope_of(kernel):
 
 
 def file_of(kernel):
-    name = wire.Envelope.from_bytes(envelope_of(kernel)).fn["project"]["surroundings"]["file"]
+    name = wire.Envelope.from_bytes(envelope_of(kernel)).fn["parcel"]["environment"]["file"]
     return posix.private_folder("calls") / name
 
 
@@ -150,21 +150,17 @@ with joblib.parallel_config(backend=lakeshore.joblib.Backend('child')):
     assert call(kernel, "output()") == ["default", 28]
 
 
-def test_a_library_gets_its_settings_only_once_the_job_imports_it(kernel):
+def test_a_library_that_the_function_imports_has_its_settings(kernel):
     pytest.importorskip("torch")
     kernel.ok("""import torch, matplotlib
 torch.set_default_dtype(torch.float64)
 torch.manual_seed(5)
 matplotlib.rcParams['lines.linewidth'] = 7
-def has_torch():
-    return 'torch' in sys.modules
 def late():
     import torch, matplotlib.pyplot as plt
     return [str(torch.ones(1).dtype), plt.plot([1])[0].get_linewidth(), torch.initial_seed() == 5]""")
-    assert call(kernel, "has_torch()") is False
-    assert call(kernel, "late()") == ["torch.float64", 7, False]
+    assert call(kernel, "late()") == ["torch.float64", 7, True]
     assert "lakeshore:" not in log(kernel)
-    assert call(kernel, "has_torch()") is True
 
 
 def test_a_setting_that_cannot_be_sent_gives_a_note(kernel):
@@ -249,7 +245,7 @@ def test_a_shared_plane_stores_only_what_is_named(start, tmp_path):
         with contextlib.closing(HttpDispatch(server.url)) as plane:
             stored = bytes(plane.envelope(id))
         assert_not_stored(stored, "tulip7", control=SECRET)
-        name = wire.Envelope.from_bytes(stored).fn["project"]["surroundings"]["file"]
+        name = wire.Envelope.from_bytes(stored).fn["parcel"]["environment"]["file"]
         (posix.private_folder("calls") / name).unlink()  # as on another machine
 
         def cli(*words):

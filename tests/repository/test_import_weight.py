@@ -70,7 +70,7 @@ PROCESSES = {
         "worker.child cells.job_steps",
         f"{REMOTE} {STORE} ipykernel ipywidgets zmq lakeshore.shipping.own_folders.running",
     ),
-    "child that runs a call": ("worker.child cells.call_settings.job", f"{STORE} lakeshore.operations.find"),
+    "child that runs a call": ("worker.child calls.job", f"{STORE} IPython lakeshore.operations.find"),
 }
 """The modules with which each process starts on a local store, and those that must not delay its start."""
 

@@ -327,9 +327,9 @@ def test_only_integrations_name_the_libraries_of_users() -> None:
 
 
 def test_there_is_one_import_hook() -> None:
-    """The finders in `shipping` and `functions.project` load the user's code, and that of `own_code` ours."""
+    """The finders in `shipping` and `calls` load the user's code, and that of `own_code` ours."""
     finders = [name(path) for path in LIBRARY if "def find_spec(" in path.read_text("utf-8")]
-    assert [file for file in finders if "/shipping/" not in file and "/project/" not in file] == [
+    assert [file for file in finders if "/shipping/" not in file and "/calls/" not in file] == [
         "lakeshore/base/integrations/imports.py",
         "lakeshore/base/own_code.py",
     ]

@@ -75,7 +75,7 @@ def test_the_version_of_a_file_is_defined_in_one_place() -> None:
 
 def test_only_shipping_and_the_loader_of_calls_find_the_users_modules() -> None:
     found = files_with(lambda node: getattr(node, "name", None) == "find_spec", "def find_spec")
-    assert {name for name in found if not name.startswith(("shipping/", "functions/project/"))} == {
+    assert {name for name in found if not name.startswith(("shipping/", "calls/"))} == {
         "base/own_code.py",  # it only finds lakeshore's modules
         "base/integrations/imports.py",
     }

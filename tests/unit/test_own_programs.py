@@ -10,7 +10,7 @@ import pytest
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk
 from lakeshore.base.own_programs import activated, with_own_programs
-from lakeshore.cells.call_settings import variables
+from lakeshore.cells.settings import call_variables as variables
 
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="needs POSIX")
 OWN = f"{sys.prefix}/bin"

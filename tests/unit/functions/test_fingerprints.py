@@ -8,10 +8,8 @@ from types import ModuleType
 
 import numpy as np
 import pytest
-from lakeshore.functions.project.watch import Contents, Overview, Watch
 
 from lakeshore.functions.project.fingerprints import fingerprint, remembering
-from lakeshore.functions.project.plain_data import MOST_ITEMS
 
 CHANGES = {
     "a number": lambda row: row.update(weight=row["weight"] / 2),
@@ -30,16 +28,13 @@ def test_a_change_in_any_row_is_noticed(change, kind):
     rows = [kind(weight=chance.random(), label=1, left=["a", "b"], right=["c"]) for _ in range(2000)]
     module = ModuleType("tables")
     module.CFG = {"act": abs, "rows": rows}
-    before, watch = fingerprint(module.CFG), Watch(module, has_private=True)
-    overview = Overview([watch])
+    before = fingerprint(module.CFG)
     assert before.is_complete
     assert fingerprint(copy.deepcopy(module.CFG)) == before
-    assert watch.is_untouched() and overview.is_untouched()
 
     CHANGES[change](chance.choice(rows))
 
     assert fingerprint(module.CFG) != before
-    assert not watch.is_untouched() and not overview.is_untouched()
 
 
 CLASSES = """
@@ -117,17 +112,14 @@ def test_a_change_is_noticed_and_a_use_is_not(names, case):
     exec(make, names)
     module = ModuleType("tables")
     module.X = names["x"]
-    before, watch = fingerprint(module.X), Watch(module, has_private=True)
-    contents = Contents(watch.unwatched)
+    before = fingerprint(module.X)
     exec(use, names)
     assert before.is_complete
     assert fingerprint(module.X) == before
-    assert watch.is_untouched() and contents.are_same()
 
     exec(change, names)
 
     assert fingerprint(module.X) != before
-    assert not (watch.is_untouched() and contents.are_same())
 
 
 @pytest.mark.parametrize("make", ["x = [__import__('zlib').compressobj()]", "x = nested(Box, 50_000)"])

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from lakeshore import thunk, udf
-from lakeshore.cells.call_settings.twister import follows_from_seed
+from lakeshore.cells.twister import follows_from_seed
 from lakeshore.functions.thunk import Options
 from lakeshore.worker.cores import thread_limits, usable_cores
 from lakeshore.worker.outcome import Done, Failed, Stopped
