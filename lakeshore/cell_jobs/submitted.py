@@ -38,6 +38,7 @@ from lakeshore.notebook.submit.following import existing_key_note, follow
 from lakeshore.notebook.submit.planner import Plan
 from lakeshore.notebook.tables import Table, say
 from lakeshore.operations.ownership import own_key
+from lakeshore.operations.summary import name_of
 from lakeshore.planes.contract import Plane
 from lakeshore.queues.batch import Batch
 from lakeshore.wire.id_completion import complete_id
@@ -80,6 +81,7 @@ def submit_cell(
         (id,) = submitter.ids
         changeable = background.changeable(cell.code, inputs) - {options.result, options.out}
     lines = [*plan.hints, _variables_hint(plan, cell, changeable, id, options)]
+    title = f"{plan.name} ({plan.label})"
     if id == new_id:
         objects = inputs.table.objects
         randomness.move_notebook_on(objects)
@@ -87,6 +89,7 @@ def submit_cell(
         digests = {} if randomness.numbers_among(objects) else digests_of(inputs.cell)
         run.leave_in_background(cell, [id], changeable, digests)
     else:
+        title = name_of(plane, id) or title
         stored = job_refs.envelope_of(plane, id)
         source = "" if stored is None else stored.cfg.get("origin", {}).get("source", "")
         has_changed = source.partition("\n")[2] != cell.place["source"].partition("\n")[2]
@@ -96,7 +99,7 @@ def submit_cell(
         windows.ensure_worker(plane, options.queue)
     say([*run.notes, *inputs.notes])
     inputs.parcel.parts.clear()  # the pickles may be large, and the wait may take hours
-    follow(shell, plane, id, [id], options, partial(_show, plan, plane, id, lines, options))
+    follow(shell, plane, id, [id], options, partial(_show, plan.name, title, plane, id, lines, options))
 
 
 def _run_options(options: argparse.Namespace) -> argparse.Namespace:
@@ -137,15 +140,17 @@ def _variables_hint(
     return hints.variables(assigned, copied, id, keeps=options.keep != ())
 
 
-def _show(plan: Plan, plane: Plane, id: str, lines: list[str | None], options: argparse.Namespace) -> Any:
+def _show(
+    name: str, title: str, plane: Plane, id: str, lines: list[str | None], options: argparse.Namespace
+) -> Any:
     say(filter(None, lines))
     return show_jobs(
         plane,
         [id],
-        name=f"{plan.name} ({plan.label})",
+        name=title,
         text=options.text,
         waits=options.wait is not None,
-        notify=plan.name if options.notify and shows_notices(text=options.text) else None,
+        notify=name if options.notify and shows_notices(text=options.text) else None,
     )
 
 
