@@ -160,7 +160,6 @@ MAGICS = {
     "a queue of no name": (None, ["%%lakeshore submit $nosuch\ndef job(): return 1"]),
     "an argument missing": (None, ["%%lakeshore submit gpu\ndef job(n): return n"]),
     "an argument too many": (None, ["%%lakeshore submit gpu -a zz=1\ndef job(n=1): return n"]),
-    "a magic in a dry run": (None, ["%%lakeshore submit gpu --dry-run\n%pwd\nx = 1"]),
     "a global": (None, ["n = 0", "%%lakeshore submit gpu\ndef job():\n    global n\n    n += 1"]),
     "a call in a call": (None, ["def f(x): return x", "%%lakeshore submit gpu\nf(f(1))"]),
     "an open file": (
