@@ -15,44 +15,62 @@ def nb(request, tmp_path_factory):
         yield submitter
 
 
-LIKE_PLAIN = {
-    "an argument is a global": (
-        "import numpy\nw = numpy.zeros(3)\nparams = {'w': w}\ndef fit(p):\n    p['w'] += 1\n    return float(w.sum())",
-        "fit(params)",
-    ),
-    "a list is a global": ("rows = []\ndef add(to):\n    to.append(1)\n    return len(rows)", "add(rows)"),
-    "views share memory": (
-        "import numpy\nstate = numpy.array([[0.0, 1.0], [0.0, 2.0]])\nposition, speed = state[:, 0], state[:, 1]\n"
-        "def advance():\n    position[:] += speed\n    return state[:, 0].tolist()",
-        "advance()",
-    ),
-    "arguments are views": (
-        "import numpy\nflat = numpy.zeros(4)\nhalf = flat[:2]\n"
-        "def add(part, whole):\n    part += 1\n    return float(whole.sum())",
-        "add(half, flat)",
-    ),
-    "a hook masks a gradient": (
-        "import torch\nweight = torch.nn.Parameter(torch.zeros(2))\n"
-        "weight.register_hook(lambda gradient: gradient * torch.tensor([1.0, 0.0]))\n"
-        "def train():\n    weight.sum().backward()\n    torch.optim.SGD([weight], lr=1).step()\n"
-        "    return weight.tolist()",
-        "train()",
-    ),
-    "an optimizer has an attribute": (
-        "import torch\nclass Clipped(torch.optim.SGD):\n    limit = 0\n"
-        "opt = Clipped(torch.nn.Linear(1, 1).parameters())\nopt.limit = 1\ndef limit():\n    return opt.limit",
-        "limit()",
-    ),
-    "a module has subclasses": ("from scores import names", "names()"),
-    "a module has drawn a split": (
-        "from lab import split\ntrained_on = set(range(1000)) - set(split.TEST)\n"
-        "def leaked():\n    return len(trained_on & set(split.TEST))",
-        "leaked()",
-    ),
-    "a query names a global": (
-        "import pandas\nlimit = 1\ndef count():\n    return len(pandas.DataFrame({'x': [1, 2, 3]}).query('x > @limit'))",
-        "count()",
-    ),
+LIKE_PLAIN = {  # the last line is the call
+    "an argument is a global": """
+import numpy
+w = numpy.zeros(3)
+params = {'w': w}
+def fit(p):
+    p['w'] += 1
+    return float(w.sum())
+fit(params)""",
+    "a list is a global": "rows = []\ndef add(to):\n    to.append(1)\n    return len(rows)\nadd(rows)",
+    "views share memory": """
+import numpy
+state = numpy.array([[0.0, 1.0], [0.0, 2.0]])
+position, speed = state[:, 0], state[:, 1]
+def advance():
+    position[:] += speed
+    return state[:, 0].tolist()
+advance()""",
+    "arguments are views": """
+import numpy
+flat = numpy.zeros(4)
+half = flat[:2]
+def add(part, whole):
+    part += 1
+    return float(whole.sum())
+add(half, flat)""",
+    "a hook masks a gradient": """
+import torch
+weight = torch.nn.Parameter(torch.zeros(2))
+weight.register_hook(lambda gradient: gradient * torch.tensor([1.0, 0.0]))
+def train():
+    weight.sum().backward()
+    return weight.grad.tolist()
+train()""",
+    "an optimizer has an attribute": """
+import torch
+class Clipped(torch.optim.SGD):
+    limit = 0
+opt = Clipped(torch.nn.Linear(1, 1).parameters())
+opt.limit = 1
+def limit():
+    return opt.limit
+limit()""",
+    "a module has subclasses": "from scores import names\nnames()",
+    "a module has drawn a split": """
+from lab import split
+trained_on = set(range(1000)) - set(split.TEST)
+def leaked():
+    return len(trained_on & set(split.TEST))
+leaked()""",
+    "a query names a global": """
+import pandas
+limit = 1
+def count():
+    return len(pandas.DataFrame({'x': [1, 2, 3]}).query('x > @limit'))
+count()""",
 }
 FILES = {
     "scores.py": "class Score: pass\nclass Recall(Score): pass\n"
@@ -63,7 +81,7 @@ FILES = {
 
 @pytest.mark.parametrize("name", LIKE_PLAIN)
 def test_a_job_gives_the_result_of_the_plain_call(nb, name):
-    cell, call = LIKE_PLAIN[name]
+    cell, _, call = LIKE_PLAIN[name].rpartition("\n")
     nb.enter(FILES, cell)
     assert nb.call(call) == nb.kernel.value(call)
 

@@ -69,7 +69,7 @@ VALUES = {  # the statement that makes `x`, a use of it, and a change
     "an array of objects": ("x = np.array(['a'] * 999, object)", "x[5]", "x[500] = 'b'"),
     "an array's attribute": ("x = np.zeros(9).view(Tagged)", "x.sum()", "x.unit = 'm'"),
     "a masked array": ("x = np.ma.zeros(999)", "x.sum()", "x[500] = np.ma.masked"),
-    "a long list": (f"x = [0] * {MOST_ITEMS + 1}", "sum(x)", "x[100_001] = 1"),
+    "a long list": ("x = [0] * 250_000", "sum(x)", "x[100_001] = 1"),
     "a long dict of functions": ("x = dict.fromkeys(range(999), len)", "x[5]", "x[500] = abs"),
     "a long set": ("x = {len, *range(999)}", "5 in x", "x.remove(500); x.add(-1)"),
     "long strings": ("x = [['x' * 50_000] * 401, 1]", "x[0]", "x[0][200] = 'x' * 49_999 + 'y'"),
