@@ -132,7 +132,8 @@ def merged(name: str, path: str, parts: _Parts) -> Any:
         return None
     origin = origin_of(name)
     origin.in_parts.add(path)
-    if is_generic(owner := origin.owners.get(path.removesuffix("registry"))):
+    owner: Any = origin.owners.get(path.removesuffix("registry"))
+    if is_generic(owner):
         for kind, (function,) in parts:
             owner.register(kind, function)
     else:

@@ -108,7 +108,7 @@ def module_global(home: str, name: str, kind: str) -> Any:
 def adopted(home: str, name: str, copy: Any) -> Any:
     """Give a library's global container the items of a copy, and return it. Without one, return the copy."""
     with contextlib.suppress(ImportError):
-        own = vars(module(home)).get(name)
+        own: Any = vars(module(home)).get(name)
         if type(own) is type(copy) and not is_kept(module(home)):
             own.clear()
             own.extend(copy) if type(own) is list else own.update(copy)

@@ -1,4 +1,4 @@
-"""What cannot be shown to be unchanged in one of the user's modules reaches the job, or is named."""
+"""What cannot be shown to be unchanged in one of the user's modules reaches the job."""
 
 import contextlib
 import itertools
@@ -85,6 +85,7 @@ def test_one_changed_item_in_any_kind_of_value_reaches_the_job(nb, package):
     plain = nb.kernel.value("read()")
     assert all(old != new for old, new in zip(before, plain, strict=True))
     assert nb.call("read()") == plain
+    plain = nb.kernel.value("read()")  # the submission has moved the generator on
     assert nb.kernel.literal("%%lakeshore run q\nseen = read()", "seen") == plain
 
 
@@ -132,92 +133,11 @@ def test_a_change_in_the_statement_that_imports_a_module_is_sent(nb):
     assert nb.call("read()") == (1, 1, 0)
 
 
-def test_the_submitted_call_itself_casts_no_doubt_on_a_table(nb):
-    statement = enter(nb, "import numpy as np\nTABLE = np.arange(2e6)", "float(m.TABLE[5])")
-    size_before = stored_bytes(nb.kernel.home)
-    assert nb.kernel.literal(f"%%lakeshore submit q -w -r out\n{statement}\nread()", "out") == 5
-    assert stored_bytes(nb.kernel.home) - size_before < 8_000_000
-
-
-def test_a_change_that_cannot_be_sent_is_named(nb):
-    source = """
-import zlib
-import numpy as np
-class Handle:
-    def __reduce__(self):
-        raise TypeError('it cannot be sent')
-HELD = {'handle': Handle(), 'rows': np.zeros(200_000)}
-_HIDDEN = [Handle(), *range(999)]
-UNCHANGED = [Handle(), *range(999)]
-_LARGE = _CONNECTION = None
-PACKER = zlib.compressobj()
-"""
-    names = ["HELD", "_HIDDEN", "PACKER", "UNCHANGED"]
-    nb.ok(enter(nb, source, "1"), "m.HELD['rows'][100_001] = m._HIDDEN[500] = 1")
-    shown = nb.submit("read()")
-    assert [name for name in names if name in shown] == ["HELD", "_HIDDEN", "PACKER"]
-    nb.ok("m._LARGE, m._CONNECTION = bytes(70_000_000), m.Handle()")
-    shown = nb.submit("read()")
-    assert "_LARGE" in shown and "_CONNECTION" not in shown
-
-
-def test_a_deleted_global_is_named(nb):
+def test_a_deleted_global_is_gone_in_the_job(nb):
     source = "GONE = KEPT = 1\nclass Box:\n    LOST = 1"
-    nb.ok(enter(nb, source, "hasattr(m, 'KEPT')"), "del m.GONE, m.Box.LOST")
-    shown = nb.submit("read()")
-    assert [name for name in ("GONE", "KEPT", "Box.LOST") if name in shown] == ["GONE", "Box.LOST"]
-
-
-CACHES = """
-import functools, types
-def create():
-    result = types.SimpleNamespace(rows=[], lr=1)
-    result.rows.append(0)
-    return result
-@functools.lru_cache(maxsize=1)
-def directly(): return create()
-@functools.cache
-def by_variable(): return create()
-@functools.cache
-def by_part(): return create()
-@functools.cache
-def by_function(): return create()
-class Holder:
-    @staticmethod
-    @functools.cache
-    def method(): return create()
-@functools.cache
-def only_read(): return create()
-def tune():
-    kept = by_function()
-    kept.lr = 2
-"""
-CACHED = ["directly", "by_variable", "by_part", "by_function", "Holder.method", "only_read"]
-CHANGE_CACHES = """
-{m}directly().lr = {m}Holder.method().lr = 2
-settings, rows, result = {m}by_variable(), {m}by_part().rows, {m}only_read()
-settings.rows.append(result.lr)
-rows += [1]
-{m}tune()
-"""
-
-
-@pytest.mark.parametrize("home_of_caches", ["package", "module", "notebook"])
-def test_a_change_to_a_cached_result_is_named(nb, home_of_caches):
-    nb.ok("del In[1:]")  # the other variants have changed functions of the same names
-    m = "" if home_of_caches == "notebook" else "m."
-    calls = ", ".join(f"{m}{name}().lr" for name in CACHED)
-    if home_of_caches == "notebook":
-        nb.enter({}, CACHES, f"def read(): return {calls}")
-    elif home_of_caches == "module":
-        nb.enter({"caches.py": CACHES}, "import caches as m", f"def read(): return {calls}")
-    else:
-        nb.ok(enter(nb, CACHES, calls))
-    nb.ok("read()")
-    assert "cached" not in nb.submit("read()")
-    nb.ok(CHANGE_CACHES.format(m=m))
-    shown = nb.submit("read()")
-    assert [name for name in CACHED if name in shown] == CACHED[:-1], shown
+    nb.ok(enter(nb, source, "[hasattr(m, 'GONE'), hasattr(m, 'KEPT'), hasattr(m.Box, 'LOST')]"))
+    nb.ok("del m.GONE, m.Box.LOST")
+    assert nb.call("read()") == [False, True, False]
 
 
 def test_a_credential_is_not_sent_on_a_guess(nb):

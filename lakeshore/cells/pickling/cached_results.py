@@ -52,6 +52,7 @@ def _entries_in(cached: Any) -> Iterator[Entry]:
 
 def refills(objects: dict[int, Any], modules: Iterable[str], can_send: CanSend) -> Iterator[tuple[str, Call]]:
     """Yield a label and a call for each cache in some modules, or among the sent `objects`, given by `id`."""
+    found: dict[int, tuple[Any, Any]]
     found = {key: (each, each) for key, each in objects.items() if type(each) is CACHED_FUNCTION}
     for origin in map(origin_of, sorted(modules)):
         for path in sorted(origin.paths()) if b"cache" in origin.source else ():
@@ -67,7 +68,7 @@ def refills(objects: dict[int, Any], modules: Iterable[str], can_send: CanSend) 
 def _can_hit(entry: Entry, sent: Container[int]) -> bool:
     """Return False for the call of a method whose instance the job does not get."""
     first = entry[0][0] if entry[0] else None
-    kind = type(first)
+    kind: Any = type(first)
     return id(first) in sent or kind.__hash__ is not object.__hash__ or not is_users_definition(kind)
 
 
