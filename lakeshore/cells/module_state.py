@@ -14,6 +14,7 @@ from pathlib import PurePath
 from types import FunctionType, GeneratorType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
+from lakeshore.analysis.bytecode import nested_codes
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import (
     is_own,
@@ -32,7 +33,7 @@ from lakeshore.cells.own_modules.repeated_imports import import_again
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.trained.left_behind import CanSend
 from lakeshore.functions.project import guesses, unobserved
-from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of
+from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of, recorded_origins
 from lakeshore.functions.project.module_places import ABSENT, is_data, is_generic, put, survives_copying
 from lakeshore.shipping.moved_paths import moved
 
@@ -188,6 +189,8 @@ def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
         return False
     if not is_near and is_editable(origin.name) and not _may_have_changed(origin, place):
         return True  # the other machine has its own installation, with its own paths and credentials
+    if _is_unused_key(place):
+        return True
     items = [place.value]
     if is_of_function:
         items = list(place.value.values() if type(place.value) is dict else place.value)
@@ -207,6 +210,19 @@ def _is_before_reload(value: Any) -> bool:
         return False
     is_reloaded = value.__qualname__ in origin_of(value.__module__).reloaded
     return is_reloaded and vars(sys.modules[value.__module__]).get(value.__qualname__) is not value
+
+
+def _is_unused_key(place: Place) -> bool:
+    """Return whether a global may be a credential, and no function or cell names it. It is never stored."""
+    if (
+        type(place.value) is not str
+        or "." in place.path
+        or not is_possible_credential(place.path, place.value)
+    ):
+        return False
+    codes = (code for each in recorded_origins().values() if each.code for code in nested_codes(each.code))
+    is_named = any(place.path in code.co_names for code in codes)
+    return not is_named and place.path not in unobserved.uses_so_far(()).mentioned
 
 
 def _may_have_changed(origin: Origin, place: Place) -> bool:

@@ -269,7 +269,8 @@ class Packer:
         is_result: bool = False,
         adopts: bool = False,
     ) -> None:
-        self._place_of = markers.place_of_container if adopts else lambda _: None
+        self._adopts = adopts
+        self._of_libraries: dict[int, markers.Place] = {}  # during `pack`
         self._is_result = is_result
         self._table = table
         self._hasher = hasher
@@ -372,6 +373,8 @@ class Packer:
         self.hidden = self._find_credentials()
         parcel = Parcel()
         ranks = self._ranks()
+        variables = (probe.root for name, probe in self.probes.items() if name.isidentifier())
+        self._of_libraries = markers.places_of_containers(variables if self._adopts else ())
 
         def place(name: str) -> tuple[int | str, ...]:
             # Loading an object may run its methods, which may need the modules and functions of the notebook.
@@ -383,7 +386,7 @@ class Packer:
                 not issubclass(kind, ModuleType),
                 name not in first,
                 not issubclass(kind, (type, FunctionType)),
-                self._place_of(self.probes[name].root) is None,  # before the values that contain it
+                id(self.probes[name].root) not in self._of_libraries,  # before the values that contain it
                 # A bulk is pickled object by object if an earlier value has one of its parts.
                 -sum(len(bulk.parts) for bulk in self.probes[name].bulks.values()),
                 ranks.get(name, 0),
@@ -452,7 +455,11 @@ class Packer:
         buffers: list[pickle.PickleBuffer] = []
         pickler = self._pickler_for(name)(_InSteps(file), self._table, anchors, buffers.append)
         pickler.bulks = {key: bulk for key, bulk in self.probes[name].bulks.items() if self._is_whole(bulk)}
-        if not is_loose and id(value) not in self._table.numbers and (place := self._place_of(value)):
+        if (
+            not is_loose
+            and id(value) not in self._table.numbers
+            and (place := self._of_libraries.get(id(value)))
+        ):
             value, pickler.bulks = _Adopted(value, place), {}
         try:
             with warnings.catch_warnings(action="ignore"):

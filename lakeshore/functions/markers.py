@@ -235,19 +235,21 @@ def _modules_in(module: str, names: Mapping[str, Any]) -> Iterator[tuple[object,
             yield value, Place(module, (name,))
 
 
-def _containers_in(module: str, names: Mapping[str, Any]) -> Iterator[tuple[object, Place]]:
-    if package_of(module) not in sys.stdlib_module_names:  # `sys.path` and the like belong to one process
-        for name, value in names.items():
-            if issubclass(type(value), _CONTAINERS) and str(name)[:2] != "__" and name not in _LAST_VALUES:
-                yield value, Place(module, (name,))
+def places_of_containers(values: Iterable[object]) -> dict[int, Place]:
+    """Return, by `id`, the dicts, lists and sets that are globals of libraries, like Dask's ``config``."""
+    ids = {id(value) for value in values if any(type(value) is kind for kind in _CONTAINERS)}
+    found: dict[int, Place] = {}
+    for home, module in sys.modules.copy().items() if ids else ():
+        # `sys.path` and the like belong to one process.
+        names = {} if package_of(home) in sys.stdlib_module_names else dict(namespace_of(module))
+        if not ids.isdisjoint(map(id, names.values())) and _is_library(home, module):
+            own = {
+                id(value): Place(home, (name,)) for name, value in names.items() if name not in _LAST_VALUES
+            }
+            found = {key: own[key] for key in ids & own.keys()} | found
+    return found
 
 
-def place_of_container(obj: object) -> Place | None:
-    """Return the global of a library that is this dict, list or set, such as the ``config`` of Dask."""
-    return _CONTAINER_GLOBALS.find(obj) if any(type(obj) is kind for kind in _CONTAINERS) else None
-
-
-_CONTAINER_GLOBALS: Final = _Index(_containers_in, lambda name, _: _CONTAINERS)
 _MODULES: Final = _Index(_modules_in)
 _GLOBALS: Final = _Index(_globals_in)
 _PARTS: Final = _Index(parts_of_definitions, _kinds_of_parts)

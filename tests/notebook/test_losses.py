@@ -192,3 +192,11 @@ def test_a_call_that_leaves_rows_uncommitted_fails(nb):
         assert seen.error is not None and "has not committed" in seen.text, seen.text
     assert result(nb, "submit", "whole()") == 1
     assert nb.ok("mine.execute('select count(*) from t').fetchone()") == "(1,)"
+
+
+def test_a_modules_key_is_stored_only_if_some_code_names_it(nb, way):
+    source = "import os\nHUB_TOKEN, DB_PASSWORD = os.urandom(12).hex(), os.urandom(12).hex()\n"
+    nb.enter({"keys.py": source + "def password(): return DB_PASSWORD"}, "import keys")
+    unused, used = nb.kernel.literal("[each for each in vars(keys).values() if type(each) is str][-2:]")
+    assert result(nb, way, "keys.password()") == used
+    assert_not_stored(nb.kernel.home, unused, control="DB_PASSWORD")

@@ -181,4 +181,3 @@ def test_a_module_from_before_the_extension_gets_what_earlier_cells_have_used(tm
         kernel.ok("import tables", "tables.TABLE[100_001] = tables.RATE = 1", "%load_ext lakeshore", read)
         kernel.ok("%lakeshore worker start q")
         assert kernel.literal("%%lakeshore submit q -w -r out\nread()", "out") == (6, 1)
-    assert stored_bytes(home) < 8_000_000

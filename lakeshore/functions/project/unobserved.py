@@ -24,10 +24,6 @@ from lakeshore.analysis.parsing import parse_cell, parse_source
 from lakeshore.tracking import accesses
 
 _MAGICS: Final = frozenset({"run_cell_magic", "run_line_magic"})
-_MODIFYING_METHODS: Final = frozenset({
-    "add", "add_special_tokens", "add_tokens", "append", "clear", "discard", "extend", "fill", "fit",
-    "insert", "load_state_dict", "pop", "remove", "reverse", "set_params", "setdefault", "sort", "update",
-})  # fmt: skip
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 _statement: CodeType | None = None
@@ -60,21 +56,16 @@ class Uses:
     ----------
     written : set of str
         The names in the targets of its assignments, such as ``lab`` and ``CFG`` in ``lab.CFG["lr"] = 1``.
-    modified : set of str
-        The variables whose values it changes in place, such as ``rows`` in ``rows.append(1)``, and the
-        functions whose results it changes, such as ``settings`` in ``lab.settings().lr = 1``.
     """
 
     mentioned: set[str] = field(default_factory=set)
     written: set[str] = field(default_factory=set)
-    modified: set[str] = field(default_factory=set)
     called: set[str] = field(default_factory=set)
 
     def add(self, other: Uses) -> None:
         """Add the uses of further code."""
         self.mentioned |= other.mentioned
         self.written |= other.written
-        self.modified |= other.modified
         self.called |= other.called
 
 
@@ -211,8 +202,6 @@ class _Source:
                     self._add_call(node, uses)
         stored = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
         uses.written |= stored & variables
-        local_names = stored - variables if isinstance(tree, _FUNCTIONS) else set()
-        uses.modified |= _modified_by(nodes, local_names=local_names)
 
     def _add_call(self, call: ast.Call, uses: Uses) -> None:
         name = next(_names_in(call.func), "")
@@ -230,40 +219,6 @@ class _Source:
         elif name in _MAGICS or name == "exec":
             for text in texts:
                 self.add(parse_cell(text), uses)
-
-
-def _modified_by(nodes: list[ast.AST], *, local_names: set[str]) -> set[str]:
-    """Return `Uses.modified`. A local variable stands for whatever the code assigns to it."""
-    roots = {_root_of(owner) for owner in map(_changed_object, nodes) if owner is not None}
-    found = roots - local_names
-    for node in nodes:
-        match node:
-            case ast.Assign(targets=[ast.Name(id=name)], value=value) if name in roots & local_names:
-                found.add(_root_of(value))
-    return found
-
-
-def _changed_object(node: ast.AST) -> ast.expr | None:
-    """Return the expression for the object that a node changes in place, if there is one."""
-    match node:
-        case ast.Attribute(value=owner, ctx=ast.Store() | ast.Del()):
-            return owner
-        case ast.Subscript(value=owner, ctx=ast.Store() | ast.Del()) | ast.AugAssign(target=owner):
-            return owner
-        case ast.Call(func=ast.Name(id="setattr" | "delattr"), args=[owner, *_]):
-            return owner
-        case ast.Call(func=ast.Attribute(value=owner, attr=method), keywords=keywords):
-            has_flag = any(each.arg == "inplace" for each in keywords)  # as in pandas
-            has_suffix = method.endswith("_") and not method.endswith("__")  # as in PyTorch
-            return owner if method in _MODIFYING_METHODS or has_flag or has_suffix else None
-    return None
-
-
-def _root_of(node: ast.expr) -> str:
-    """Return the variable, or the called function, from whose value an expression takes a part."""
-    while isinstance(node, (ast.Attribute, ast.Subscript)):
-        node = node.value
-    return next(_names_in(node.func if isinstance(node, ast.Call) else node), "")
 
 
 def _names_in(node: ast.expr) -> Iterator[str]:
