@@ -140,10 +140,11 @@ def _named_by(function: FunctionType) -> list[Any]:
 def _same(key: Key) -> Any:
     """Return the class with this key from the function's globals or from its module, or else None."""
     module, name, python, digest = key
-    for look_up in (
+    look_ups: list[Callable[[], Any]] = [
         lambda: own_names.get()[name],
         lambda: operator.attrgetter(name)(sys.modules.get(module) or import_module(module)),
-    ):
+    ]
+    for look_up in look_ups:
         with contextlib.suppress(Exception):  # the import of a user's module may raise anything
             found = look_up()
             # The bytecode of another Python can neither be compared nor run.

@@ -66,7 +66,7 @@ class _Packer(Packer):
             raise PackError(f"cannot store the value: {self.refused[_NAME]}")
         return probe
 
-    def arguments(self) -> tuple[Any, ...]:
+    def arguments(self) -> tuple[StoredRecords, list[Any], bool]:
         """Pickle the value, and return the first arguments of `load`."""
         parcel = self.pack()
         if self.refused:
