@@ -1,7 +1,8 @@
 """Generates a notebook whose objects share memory and state, and calls that change them.
 
 A call changes everything that it reaches, and then describes it. A lost alias, view, gradient or hook
-therefore changes the description.
+therefore changes the description. Strides are not described, since a lone view is stored compactly. No tensor
+has an autograd graph, which cannot be sent.
 """
 
 import random
@@ -44,6 +45,9 @@ def counting(calls):
         calls.append(len(calls))
         return output + len(calls)
     return hook
+
+def is_usual(array):
+    return array.flags.writeable and min(array.strides) >= 0
 
 def parts_of(value, k):
     if isinstance(value, dict):
@@ -98,9 +102,9 @@ def used(roots, k):
     def described(value, parts):
         links = list(map(link, parts))
         if isinstance(value, np.ndarray):
-            links += [value.tolist(), str(value.dtype), value.flags.writeable, value.flags.f_contiguous]
+            links += [value.tolist(), str(value.dtype), value.flags.writeable]
         elif isinstance(value, torch.Tensor):
-            links += [value.tolist(), str(value.dtype), value.requires_grad, value.is_contiguous()]
+            links += [value.tolist(), str(value.dtype), value.requires_grad]
         return [type(value).__name__, *links]
     return [described(*found[key]) for key in numbers]
 """
@@ -113,6 +117,7 @@ KINDS = {
         "{new} = np.arange(40_000.0).reshape(200, 200)[:3, :4]",
         "{new} = {array}.T",
         "{new} = {array}[::2]",
+        "{new} = {array}[::-1]",
         "{new} = {array}[:, -1:]",
         "{new} = {array}.view()\n{new}.flags.writeable = False",
         "{new} = {tensor}.numpy()",
@@ -122,7 +127,7 @@ KINDS = {
         "{new} = torch.ones(2, 2, dtype=torch.int64)",
         "{new} = {tensor}.t()",
         "{new} = {tensor}[-1:]",
-        "{new} = torch.from_numpy({array}) if {array}.flags.writeable else torch.ones(1, 1)",
+        "{new} = torch.from_numpy({array} if is_usual({array}) else np.ones((1, 1)))",
         "{new} = {weight}.detach()",
         "{new} = {weight}.grad if {weight}.grad is not None else torch.ones(1, 1)",
     ],
@@ -150,6 +155,7 @@ KINDS = {
         "{new} = torch.optim.SGD([{weight}], lr=0.5, momentum=0.5)\n{new}.step()",
         "{new} = torch.optim.SGD({model}.parameters(), lr=0.25)",
         "{new} = {{'a': {any}, 2: ({any}, {any})}}",
+        "{new} = {model}.state_dict()",
         "{new} = closures({any})",
         "{new} = functools.partial(lambda item, k: item, {any})",
         "{new} = lambda k, item={any}: item",

@@ -47,6 +47,6 @@ def test_each_call_has_the_modules_and_settings_of_its_notebook(kernel):
     kernel.ok("%lakeshore worker start q --detach")
     assert {name: kernel.value(f"result({name!r})") for name in RESULTS} == RESULTS
     assert kernel.literal("is_same, point = result('classes')", "is_same, point.x") == (True, 3)
-    assert "<INFO> logged" in kernel.run("%lakeshore logs settings").text
+    assert kernel.run("%lakeshore logs settings").text.count("<INFO> logged") == 1
     (TOP / "project/neighbor.py").write_text(FILES["neighbor.py"])
     assert kernel.literal("%lakeshore load whole", "scaled, made.offset") == ([3, 13], 5)
