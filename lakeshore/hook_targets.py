@@ -4,7 +4,11 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from lakeshore.base import hooks, once_hooks
-    from lakeshore.calls import earlier, environment, job, randomness, sending, subprocesses
+    from lakeshore.calls.earlier import Earlier, after_pickles
+    from lakeshore.calls.environment import file_of_variables, has_variables
+    from lakeshore.calls.job import ParcelCall
+    from lakeshore.calls.sending import describe, resume_option
+    from lakeshore.calls.subprocesses import reduce
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.reuse.call_identity import identify
     from lakeshore.cell_jobs.submitted import submit_cell
@@ -13,6 +17,7 @@ if TYPE_CHECKING:
     from lakeshore.cells.clients.opened_files import opened_files
     from lakeshore.cells.frames import packed_frames
     from lakeshore.cells.load import variables
+    from lakeshore.cells.randomness import is_any_seeded, is_generator
     from lakeshore.cells.resume.calls.running import ResumingCall
     from lakeshore.cells.settings.call_variables import changes_for
     from lakeshore.functions.pickler import loads
@@ -30,16 +35,16 @@ if TYPE_CHECKING:
     from lakeshore.worker.once.values import value_of
     from lakeshore.worker.thread import start_worker
 
-    hooks.describe_parcel = sending.describe
-    hooks.file_of_variables = environment.file_of_variables
-    hooks.after_earlier_pickles = earlier.after_pickles
-    hooks.earlier_call = earlier.Earlier
-    hooks.has_variables = environment.has_variables
-    hooks.is_generator = randomness.is_generator
-    hooks.resume_option = sending.resume_option
-    hooks.is_seeded = randomness.is_any_seeded
-    hooks.parcel_call = job.ParcelCall
-    hooks.reduce_for_process = subprocesses.reduce
+    hooks.describe_parcel = describe
+    hooks.file_of_variables = file_of_variables
+    hooks.after_earlier_pickles = after_pickles
+    hooks.earlier_call = Earlier
+    hooks.has_variables = has_variables
+    hooks.is_generator = is_generator
+    hooks.resume_option = resume_option
+    hooks.is_seeded = is_any_seeded
+    hooks.parcel_call = ParcelCall
+    hooks.reduce_for_process = reduce
     hooks.as_variable = as_variable
     hooks.opened_files = opened_files
     hooks.packed_frames = packed_frames

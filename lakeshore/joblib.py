@@ -29,9 +29,10 @@ from lakeshore.base.text import nearest
 from lakeshore.cell_jobs.reuse.studies import Instructions, StudyCall, function_of
 from lakeshore.cell_jobs.reuse.study_identity import Unidentified
 from lakeshore.context import current
+from lakeshore.functions.options import Options
 from lakeshore.functions.pickler import loads
 from lakeshore.functions.source import label_of
-from lakeshore.functions.thunk import Options, Thunk
+from lakeshore.functions.thunk import Thunk
 from lakeshore.ids import new_id
 from lakeshore.operations.ownership import own_key
 from lakeshore.planes.contract import Plane, check_name, check_whole

@@ -79,10 +79,10 @@ reduce_for_process: Callable[[Any], tuple[Any, ...]] = _lazy("calls.subprocesses
 after_earlier_pickles: Callable[[], None] = _lazy("calls.earlier", "after_pickles")
 earlier_call: Callable[[Any], Any] = _lazy("calls.earlier", "Earlier")
 has_variables: Callable[[], bool] = _lazy("calls.environment", "has_variables")
-is_generator: Callable[[type], bool] = _lazy("calls.randomness", "is_generator")
+is_generator: Callable[[type], bool] = _lazy("cells.randomness", "is_generator")
 opened_files: Callable[[Iterable[Any]], list[Path]] = _lazy("cells.clients.opened_files", "opened_files")
 resume_option: Callable[[Any, str, dict[str, str]], Any] = _lazy("calls.sending", "resume_option")
-is_seeded: Callable[[bool], bool] = _lazy("calls.randomness", "is_any_seeded")
+is_seeded: Callable[[bool], bool] = _lazy("cells.randomness", "is_any_seeded")
 as_variable: Callable[..., object] = _lazy("cells.call_values", "as_variable")
 
 # The frames of a job's error.

@@ -18,11 +18,10 @@ from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import some
-from lakeshore.calls import randomness
 from lakeshore.calls.changed import Changed
 from lakeshore.calls.head import Head, StoredRecord
 from lakeshore.calls.modules import SubmittedModules
-from lakeshore.cells import rebuild
+from lakeshore.cells import randomness, rebuild
 from lakeshore.cells.clients import lending, received, releasing, standard
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import MISSING, Table, without_collections

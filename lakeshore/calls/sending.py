@@ -27,12 +27,12 @@ from lakeshore.analysis.source_scan import strings_in
 from lakeshore.analysis.syntax import parsed
 from lakeshore.base.processes.identity import this_process
 from lakeshore.base.warning import warn_user
-from lakeshore.calls import environment, randomness
+from lakeshore.calls import environment
 from lakeshore.calls.collecting import CallCollector
 from lakeshore.calls.head import Head, StoredRecord
 from lakeshore.cell_jobs.client.inputs import check_far_clients
 from lakeshore.cell_jobs.client.refusal import refuse_losses
-from lakeshore.cells import generators
+from lakeshore.cells import generators, randomness
 from lakeshore.cells.clients import credentials, lending
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Parcel

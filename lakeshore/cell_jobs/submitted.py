@@ -17,7 +17,6 @@ from IPython.display import display
 from lakeshore import wire
 from lakeshore.base.patching import Assigned
 from lakeshore.base.text import size
-from lakeshore.calls import randomness
 from lakeshore.cell_jobs.client import background
 from lakeshore.cell_jobs.client.apply_result import held_variables_of
 from lakeshore.cell_jobs.client.command import Run
@@ -25,6 +24,7 @@ from lakeshore.cell_jobs.client.flags import add_run
 from lakeshore.cell_jobs.client.inputs import Inputs
 from lakeshore.cell_jobs.client.numbering import digests_of
 from lakeshore.cell_jobs.client.submission import Prepared, Submitted
+from lakeshore.cells import randomness
 from lakeshore.cells.pickling.picklers import call_digest
 from lakeshore.functions.capture import type_name
 from lakeshore.notebook import job_refs, windows

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.primitives import ATOMS
@@ -33,7 +34,7 @@ from lakeshore.wire.resumable import Resume, resuming
 from lakeshore.wire.versions import WIRE_VERSION
 
 if TYPE_CHECKING:
-    from lakeshore.functions.thunk import Thunk
+    from lakeshore.functions.options import Options
     from lakeshore.shipping.manifest import FileOptions
     from lakeshore.wire.job_config import JobConfig
 
@@ -41,6 +42,22 @@ _NO_ARGS: Final = pack([])
 _NO_KWARGS: Final = pack({})
 _SCALARS: Final = ATOMS - {str}
 _ONLY_SCALARS: Final = Arguments(set(), [])
+
+
+class Call(Protocol):
+    """What is read of a `Thunk`."""
+
+    fn: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    options: Options
+
+    @property
+    def cfg(self) -> JobConfig: ...  # noqa: D102
+    @property
+    def takes_any_arguments(self) -> bool: ...  # noqa: D102
+    def arguments(self) -> list[Any]: ...  # noqa: D102
+    def parameters(self) -> list[str] | None: ...  # noqa: D102
 
 
 class Described(NamedTuple):
@@ -81,7 +98,7 @@ class Builder:
 
     __slots__ = ("_batch", "_call", "_cfg", "_function", "_plane", "_split")
 
-    def __init__(self, call: Thunk, plane: Plane | None, batch: dict[Any, Any], split: Split | None) -> None:
+    def __init__(self, call: Call, plane: Plane | None, batch: dict[Any, Any], split: Split | None) -> None:
         self._call, self._plane, self._batch, self._split = call, plane, batch, split
         self._cfg = call.options.cfg()
         if call.options.resume and kind_of(call.fn) in ("async", "asyncgen"):

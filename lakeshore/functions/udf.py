@@ -23,9 +23,10 @@ from lakeshore.errors import (
     WaitTimeout,
 )
 from lakeshore.functions.body import BodyWrapper, call_local
+from lakeshore.functions.options import Options
 from lakeshore.functions.reference import reference_of
 from lakeshore.functions.source import Kind, kind_of, label_of, signature_of
-from lakeshore.functions.thunk import Options, Thunk
+from lakeshore.functions.thunk import Thunk
 from lakeshore.planes.contract import check_name
 from lakeshore.states import TERMINAL
 

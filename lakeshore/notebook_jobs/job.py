@@ -14,7 +14,8 @@ from typing import Any
 from lakeshore import settings
 from lakeshore.base.install import install_command
 from lakeshore.errors import TransportError
-from lakeshore.functions.thunk import Options, Thunk, thunk
+from lakeshore.functions.options import Options
+from lakeshore.functions.thunk import Thunk, thunk
 from lakeshore.notebook_jobs import parameters
 from lakeshore.notebook_jobs.carried import MACHINE_KEY, carried_files
 from lakeshore.notebook_jobs.effect import check_effect

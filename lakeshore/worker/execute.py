@@ -268,7 +268,7 @@ class _Run:
             self.outputs.begin(run.root)
             running = _NO_CONTEXT if self.call is None else self.call.running()
             threads = _NO_CONTEXT if self._script is None else self._script.awaiting_threads(self._state)
-            with self._keeping_variables(), spares, running, self._reporting_writes(), threads:
+            with spares, running, self._keeping_variables(), self._reporting_writes(), threads:
                 value = call(
                     fn,
                     args,

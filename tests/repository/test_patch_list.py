@@ -44,12 +44,12 @@ def replaced():
     keys = (before.keys() | now.keys()) - lazy
     return sorted({key[1] for key in keys if original(key) is not now.get(key)})
 
-# The task is sent by value, so it finds this function through a module.
-sys.modules["probe"] = type(sys)("probe")
-sys.modules["probe"].replaced = replaced
+# The task is sent by value, and must run in this process, so it finds this function through a library.
+json.replaced = replaced
+before = functions()
 
 def task():
-    return sys.modules["probe"].replaced()
+    return json.replaced()
 
 import lakeshore, lakeshore.joblib
 found = {"imported": replaced()}

@@ -60,9 +60,8 @@ def files_with(is_match: Callable[[ast.AST], bool], *words: str) -> set[str]:
 
 def test_objects_are_searched_in_one_place() -> None:
     # These choose how to serialize data, for which they must see every number and repeated reference.
-    serializers = ("cells/bulks/", "functions/branches.py", "functions/separate.py")
+    serializers = ("cells/bulks/", "wire/registry.py")
     found = {name for name in files_with(is_search, "get_referents") if not name.startswith(serializers)}
-    found.discard("functions/project/watch.py")  # it compares the contents of known containers
     # These only take one object apart.
     assert found - {"analysis/lazy_imports.py", "analysis/referents.py"} == {"analysis/search.py"}
 

@@ -7,12 +7,12 @@ none if one of those modules prepares an import. See `lakeshore.worker.spares` f
 from __future__ import annotations
 
 import functools
+import re
 import sys
 from collections.abc import Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from lakeshore.analysis import import_steering
 from lakeshore.analysis.modules import (
     is_fixed_path,
     is_own,
@@ -26,6 +26,21 @@ from lakeshore.functions.project.bundle import Bundle
 
 _OF_THE_KERNEL: Final = frozenset({"IPython", "google", "ipykernel", "ipywidgets", "lakeshore_widgets"})
 """Notebooks name these packages, and Colab's, for their own sake."""
+_READ_LATER: Final = (
+    r"PATH|PYTHON(PATH|HASHSEED)|(DY)?LD_LIBRARY_PATH"  # only new processes read these
+    r"|CUBLAS_WORKSPACE_CONFIG|CUDA_(VISIBLE_DEVICES|DEVICE_ORDER|LAUNCH_BLOCKING)"  # at a GPU's first use
+    r"|MASTER_(ADDR|PORT)|PL_GLOBAL_SEED|TOKENIZERS_PARALLELISM|WANDB_\w+|QT_\w+"
+)
+"""The commonly assigned variables that no preloaded library reads during its import."""
+_STEERS: Final = re.compile(
+    rf"""\.environb?\b(?!\.(get|copy|items)\b|\[[^]]*\](?!\ *\+?=[^=])  # any use but a read
+        |(\[|\.setdefault\()["']({_READ_LATER})["'])
+    |import\ environ|del\ os\.environ|putenv|unsetenv|load_dotenv|setup_root|exec_module|run_path
+    |setdlopenflags|sched_setaffinity|in\ sys\.modules
+    |(setLevel\(|simplefilter\(|filterwarnings\(.error)(?s:.*)\n(import|from)\b""".encode(),
+    re.VERBOSE,
+)
+"""Matches source whose effect may depend on coming before a library. A false alarm only costs time."""
 _named: Final[set[str]] = set()
 """The libraries that the notebook has had a name for. Deleting that name does not undo the import."""
 
@@ -37,9 +52,8 @@ def of_notebook() -> tuple[str, ...]:
 
 def before(bundle: Bundle) -> tuple[str, ...]:
     """Return those that may be imported before the user's modules, which is either all of them or none."""
-    libraries = of_notebook()
-    steers = any(_source_steers(each.source, libraries) for each in bundle.modules.values() if each.mark)
-    return () if steers else libraries
+    steers = any(_steers(each.source) for each in bundle.modules.values() if each.mark)
+    return () if steers else of_notebook()
 
 
 @functools.lru_cache(maxsize=1)
@@ -83,5 +97,5 @@ def _home_of(value: object) -> str | None:
 
 
 @functools.lru_cache(maxsize=4096)
-def _source_steers(source: bytes, libraries: tuple[str, ...]) -> bool:
-    return import_steering.source_steers(source) or import_steering.import_steers(source, libraries)
+def _steers(source: bytes) -> bool:
+    return _STEERS.search(source) is not None

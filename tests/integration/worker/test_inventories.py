@@ -57,6 +57,10 @@ def late_import():
     return sklearn.__version__
 
 
+def by_value(fn):
+    return thunk(fn).with_options(transport="pickle")
+
+
 def older(**changes):
     here = current_inventory()
     return replace(here, packages={**here.packages, "scikit-learn": "0.9.1"}, paths=(), **changes)
@@ -76,7 +80,7 @@ def test_a_difference_is_reported_once_and_the_job_still_runs(q):
     join(q, "old", older())
     pin = f"scikit-learn=={late_import()}"
     with pytest.warns(EnvironmentWarning) as caught:
-        ids = [q.submit(thunk(late_import)) for _ in range(3)]
+        ids = [q.submit(by_value(late_import)) for _ in range(3)]
     [warning] = caught
     assert pin in str(warning.message)
     assert warning.filename == __file__
@@ -92,7 +96,7 @@ def test_a_job_is_left_for_a_worker_that_fits_without_blocking_others(q):
     join(q, "old", older())
     join(q, "new", current_inventory())
     first = q.submit(thunk(pow, 1, 1))
-    left = q.submit_many(thunk(late_import) for _ in range(20))
+    left = q.submit_many(by_value(late_import) for _ in range(20))
     behind = q.submit(thunk(pow, 2, 2))
     claimed = q.plane.claim(q.name, "old", lease=3600)
     assert claimed.id == first
@@ -110,7 +114,7 @@ def test_a_job_is_not_left_for_a_worker_that_has_stopped(q, monkeypatch):
     monkeypatch.setattr(inventories, "FLEET_SECONDS", 0.0)
     join(q, "old", older())
     join(q, "new", current_inventory())
-    id = q.submit(thunk(late_import))
+    id = q.submit(by_value(late_import))
     assert q.plane.claim(q.name, "old") is None
     monkeypatch.setattr(inventories, "is_gone", lambda worker: worker["worker_id"] == "new")
     assert q.plane.claim(q.name, "old").id == id
@@ -120,10 +124,10 @@ def test_a_child_is_not_left_for_the_worker_that_runs_its_parent(q, monkeypatch)
     monkeypatch.setattr(inventories, "FLEET_SECONDS", 0.0)
     join(q, "old", older())
     join(q, "new", current_inventory())
-    parent = q.submit(thunk(late_import))
+    parent = q.submit(by_value(late_import))
     assert q.plane.claim(q.name, "new", lease=3600).id == parent
-    q.submit(thunk(late_import))
-    child = q.submit(thunk(late_import), parent=parent)
+    q.submit(by_value(late_import))
+    child = q.submit(by_value(late_import), parent=parent)
     assert q.plane.claim(q.name, "old").id == child
 
 
@@ -160,7 +164,7 @@ def test_workers_only_leave_jobs_that_the_other_worker_accepts():
     join(q, own, older())
     join(q, other, current_inventory())
     join(q, "old", older())
-    ids = q.submit_many([thunk(late_import).with_cfg(origin={"environment": "a" * 16}) for _ in range(2)])
+    ids = q.submit_many([by_value(late_import).with_cfg(origin={"environment": "a" * 16}) for _ in range(2)])
     assert [q.plane.claim(q.name, worker).id for worker in (own, "old")] == ids
 
 
@@ -170,7 +174,7 @@ def test_a_plane_can_supply_the_environment_and_the_advice():
             return Destination("gpubox", older(), lambda found: f"Change {found[0].name}")
 
     with Hosted() as plane, pytest.warns(EnvironmentWarning, match="gpubox.*Change scikit-learn"):
-        SyncQueue("gpu", dispatch=plane).submit(thunk(late_import))
+        SyncQueue("gpu", dispatch=plane).submit(by_value(late_import))
 
 
 def test_an_inventory_is_stored_once_and_forgotten_with_its_workers(monkeypatch):
@@ -194,7 +198,7 @@ def test_owners_take_turns_while_the_first_ones_job_is_left_for_another_worker(q
     join(q, "new", current_inventory())
     join(q, "old", older())
     elsewhere = SyncQueue("elsewhere", dispatch=q.plane)
-    demanding = q.plane.envelope(elsewhere.submit(thunk(late_import)))
+    demanding = q.plane.envelope(elsewhere.submit(by_value(late_import)))
     for id in ("a1", "b1", "b2", "c1", "c2"):
         envelope = demanding if id == "a1" else b"anything"
         q.plane.submit_many(q.name, [Submission(envelope=envelope, id=id, owner=id[0])])

@@ -9,7 +9,7 @@ import pytest
 from support.job_logs import joined
 
 from lakeshore import Dispatch, SyncQueue, TransportError, run_worker, thunk, udf, wire
-from lakeshore.functions.thunk import Options
+from lakeshore.functions.options import Options
 from lakeshore.notebook.panels.job_feeds import GroupFeed
 from lakeshore.operations.saving import saving_of
 from lakeshore.operations.stored import SavingReport, saving_frames

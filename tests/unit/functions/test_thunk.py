@@ -8,7 +8,7 @@ import pytest
 
 from lakeshore import CaptureError, Dispatch, PackError, SyncQueue, Thunk, scope, thunk, udf, wire
 from lakeshore.context import job_context
-from lakeshore.functions.thunk import Options
+from lakeshore.functions.options import Options
 from lakeshore.functions.transport import resolve
 from lakeshore.notebook.render.values import call_shown
 

@@ -9,7 +9,7 @@ import pytest
 
 from lakeshore import thunk, udf
 from lakeshore.cells.twister import follows_from_seed
-from lakeshore.functions.thunk import Options
+from lakeshore.functions.options import Options
 from lakeshore.worker.cores import thread_limits, usable_cores
 from lakeshore.worker.outcome import Done, Failed, Stopped
 from lakeshore.worker.ranks import environment, verdict
