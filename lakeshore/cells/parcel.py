@@ -46,7 +46,6 @@ from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import LONG_TEXT, MISSING, Table
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.errors import DispatchError
 from lakeshore.functions import capture, columns, markers
 from lakeshore.functions.finalizers import disarm
 from lakeshore.functions.pickler import Culprit, Unpickler
@@ -144,8 +143,6 @@ def _read(plane: Plane, label: str, name: str) -> memoryview:
     """Read content into new memory. An earlier version, which this machine has sent, is not downloaded."""
     store = capabilities(plane).content_store
     assert store is not None
-    with contextlib.suppress(OSError, DispatchError):
-        return memoryview(bytearray(store.folder.open(name)))
     return store.load(name, label)
 
 

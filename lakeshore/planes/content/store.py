@@ -204,6 +204,8 @@ class ContentStore(ABC):
 
     def load(self, name: str, label: str | None = None) -> memoryview:
         """Read a content into a new buffer. With `label`, a long transfer shows a progress bar."""
+        with contextlib.suppress(OSError, DispatchError):  # this machine may have a verified file
+            return memoryview(bytearray(self.folder.open(name)))
         data = bytearray()  # not preallocated, because the size in the name is untrusted
         self.load_into(name, data, label)
         return memoryview(data)
