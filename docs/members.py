@@ -31,7 +31,8 @@ PUBLIC = {
 }
 """The members that the reference shows, in its order."""
 INTERNAL = {
-    "Thunk": "with_cfg with_any_arguments waits named_ids reserve_id take_id sharing",
+    "Thunk": "with_cfg with_any_arguments waits named_ids reserve_id take_id cfg pool takes_any_arguments "
+    "arguments parameters",
     "UDF": "by_parts thunk_options",
     "RunContext": "written check_keys",
     "SyncQueue": "taken",

@@ -97,7 +97,7 @@ class Executor(concurrent.futures.Executor):
             If the arguments do not match the function's signature, or the call cannot be serialized. Nothing
             is stored.
         """
-        call = pooled(thunk(fn, *args, **kwargs), self.queue.plane, self._id)
+        call = pooled(thunk(fn, *args, **kwargs), self._id)
         sent = outcomes.Sent([(fn, args, kwargs)], is_streamed=kind_of(fn) == "asyncgen")
         return self._submit_many([call], sent)[0]
 
@@ -189,8 +189,7 @@ class Executor(concurrent.futures.Executor):
             is_plain = not has_mapped(fn)
             plane = self.queue.plane
             thunks = [
-                pooled(call, plane, self._id, is_plain_function=is_plain, is_simple=are_simple)
-                for call in thunks
+                pooled(call, self._id, is_plain_function=is_plain, is_simple=are_simple) for call in thunks
             ]
             sent = outcomes.Sent(
                 [(fn, () if are_simple else chain.from_iterable(calls), {})],

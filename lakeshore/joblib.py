@@ -193,9 +193,10 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         sent_tasks = tasks
         if self._initializer is not None:
             sent_tasks = [(self._initializer.call, (fn, *args), kwargs) for fn, args, kwargs in tasks]
-        batched = BatchedCalls(sent_tasks, self.get_nested_backend())
-        work = Thunk(_run_tasks, (batched,), options, Options(retries=0, name=name))
-        job = pooled(work, self._queue.plane, self._id)
+        work = Thunk(
+            _run_tasks, (sent_tasks, self.nesting_level or 0), options, Options(retries=0, name=name)
+        )
+        job = pooled(work, self._id)
         sent = outcomes.Sent((function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
         self._start(_Request(job, key, sent, len(tasks), outcome))
 
@@ -325,11 +326,12 @@ class _Initializer:
 
 
 def _run_tasks(
-    batched: BatchedCalls, threads: int | None = None, record: Instructions | None = None
+    tasks: list[Call], nesting_level: int, threads: int | None = None, record: Instructions | None = None
 ) -> tuple[Any, ...]:
     """Run a batch. Return its results, its run time in seconds and, in a study, the files that it read."""
+    nested = ThreadingBackend(nesting_level=nesting_level).get_nested_backend()
     with contextlib.ExitStack() as stack:
-        batched.items = [(Batch().run, (batched.items,), {})]  # `batched` sets the backend for nested calls
+        batched = BatchedCalls([(Batch().run, (tasks,), {})], nested)  # it sets the backend for nested calls
         if threads is not None:
             stack.enter_context(limited(threads, Backend.MAX_NUM_THREADS_VARS))
         records = []
@@ -354,12 +356,12 @@ def _fetch_result() -> Callable[[str], Any] | None:
 def _run(fetch: Any, search: str, data: bytes, *tasks: wire.Pickled, **options: Any) -> tuple[Any, ...]:
     batched = shared_values.load_batch(data, search, fetch)
     own = shared_values.for_task
-    batched.items = [loads(task.data, task.buffers) for task in tasks] or [
+    items = [loads(task.data, task.buffers) for task in tasks] or [
         (function, tuple(map(own, args)), {name: own(value) for name, value in kwargs.items()})
         for function, args, kwargs in batched.items
     ]
     hooks.after_earlier_pickles()
-    return _run_tasks(batched, **options)
+    return _run_tasks(items, batched._backend.nesting_level - 1, **options)
 
 
 joblib.register_parallel_backend("lakeshore", Backend)

@@ -85,7 +85,8 @@ class ParcelCall:
             transport.check_runtime(
                 fn["qualname"], fn["runtime"], exact=state.rules.runtime_policy == "strict"
             )
-        head = self._head = Head(**self._read(option["head"]))
+        self._head: Head = self._read(option["head"])
+        head = self._head
         is_near = moved.get() is None and mount is None and has_files_of(head["machine"])
         path = list(map(os.fsdecode, head["path"])) if is_near else []
         self._modules = SubmittedModules(bundle.bundle_in(option.get("modules"), state.open), mount)

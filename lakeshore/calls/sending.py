@@ -54,6 +54,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import machine_id
+from lakeshore.pools import mapped
 from lakeshore.queues.differences import EnvironmentWarning
 from lakeshore.wire.codecs import Buffer, Pickled, marks_in
 from lakeshore.wire.content import Label, Part, Split
@@ -103,7 +104,8 @@ def describe(
             batch.setdefault(each, deque()).append((packed, number))
         if id != TRIAL:
             randomness.move_on(packed.generators, "submitter")
-    packed, number = batch[call].popleft()
+    ready: deque[tuple[_Calls, int]] = batch[call]
+    packed, number = ready.popleft()
     return packed.describe(call, number, reference, id)
 
 
@@ -163,6 +165,8 @@ class _Calls:
         namespace = vars(sys.modules["__main__"]) if shell is None else shell.user_ns
         self._table = table = Table(namespace, shares_files=is_local)
         table.is_for_ranks = bool(calls[0].options.ranks)
+        if calls[0].pool:
+            table.reduce_map = mapped.reduce_mapped
         strings = {each for call in calls for each in call.arguments() if type(each) is str}
         strings.update(*(each.texts for each in on_wire.values()))
         hidden = getattr(shell, "user_ns_hidden", {})
@@ -178,7 +182,7 @@ class _Calls:
         if self.is_tangled:
             return
         parcel = collector.packer.pack(last={name for name, _ in self._roots.values()})
-        self._check(calls, is_far=not is_local and host_of(plane).placement() is not None)
+        self._check(calls, is_far=plane is not None and host_of(plane).placement() is not None)
         lending.lend(table.numbers)
         self._generator_numbers = randomness.numbers_among(table.objects)
         self.generators = [table.objects[n] for n in self._generator_numbers]

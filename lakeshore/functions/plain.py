@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -121,8 +121,7 @@ def _is_users(package: str) -> bool:
     return not _is_standard(package) and (has_entry(package) or is_editable(package))
 
 
-@functools.lru_cache(maxsize=1024)
-def _role_of(kind: type) -> object:
+def _find_role(kind: type) -> object:
     """Return whether a class is that of arrays, of tensors or of random generators."""
     if getattr(kind, "__module__", "") in ("builtins", "types"):
         return None
@@ -130,9 +129,12 @@ def _role_of(kind: type) -> object:
     return role or ("generator" if hooks.is_generator(kind) else None)
 
 
+_role_of: Final[Callable[[type], object]] = functools.lru_cache(maxsize=1024)(_find_role)
+
+
 def _memory_of(array: Any) -> object:
-    while type(getattr(array, "base", None)) is type(array):
-        array = array.base
+    while type(base := getattr(array, "base", None)) is type(array):
+        array = base
     return array
 
 
@@ -173,7 +175,7 @@ class Arguments(NamedTuple):
     mutable : set of int
         The `id` of each container and of each array's memory.
     is_faithful : bool
-        Whether it keeps all that they share, and the gradients of tensors.
+        Whether it keeps all that they share, the order of arrays and the gradients of tensors.
     has_device : bool
         Whether a tensor is on a GPU.
     """
@@ -201,6 +203,8 @@ class Arguments(NamedTuple):
                 n_arrays += role is not None
                 if role is Role.TENSOR:
                     tensors.append(each)
+                elif role is Role.ARRAY and each.flags.fnc:
+                    is_faithful = False
                 key = id(_memory_of(each) if role is Role.ARRAY else each)
                 if key in mutable:
                     is_faithful = False

@@ -9,8 +9,6 @@ from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.functions.body import BodyWrapper
-from lakeshore.functions.pooled import needs_pickle
-from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import label_of
 from lakeshore.functions.thunk import Thunk
 from lakeshore.planes.contract import Plane
@@ -55,19 +53,6 @@ class PooledCall(Thunk):
         return replace(envelope, fn={**envelope.fn, "pooled": pool}, cfg={"origin": origin, **envelope.cfg})
 
 
-class _Pickled:
-    """Wraps an argument so that `wire.pack` rejects it, which puts all arguments into one pickle."""
-
-    def __init__(self, value: object) -> None:
-        self._value = value
-
-    def __repr__(self) -> str:
-        return repr(self._value)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return operator.getitem, ((self._value,), 0)
-
-
 class _WithMaps(functools.partial[Any]):
     """A call that contains memory maps. It unpickles as a plain `functools.partial`."""
 
@@ -77,9 +62,7 @@ class _WithMaps(functools.partial[Any]):
         return operator.getitem, ((functools.partial(self.func, *self.args, **self.keywords),), 0)
 
 
-def pooled(
-    call: Thunk, plane: Plane, pool: str, *, is_plain_function: bool = False, is_simple: bool = False
-) -> Thunk:
+def pooled(call: Thunk, pool: str, *, is_plain_function: bool = False, is_simple: bool = False) -> Thunk:
     """Prepare a call for a pool.
 
     Parameters
@@ -99,11 +82,4 @@ def pooled(
     if (not is_plain_function and mapped.has_mapped(fn)) or (not is_simple and mapped.has_mapped(values)):
         whole = _WithMaps(fn.fn if isinstance(fn, BodyWrapper) else fn, *args, **kwargs)
         return PooledCall(pool, whole, options=options.updated(name=options.name or label_of(fn)))
-    # The workers of an untrusted plane may reject pickles.
-    if not is_simple and needs_pickle(values) and (plane.trusted or by_reference(fn) is None):
-        if args:
-            args = (_Pickled(args[0]), *args[1:])
-        else:
-            name = next(iter(kwargs))
-            kwargs = {**kwargs, name: _Pickled(kwargs[name])}
     return PooledCall(pool, fn, args, kwargs, options)

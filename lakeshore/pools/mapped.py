@@ -26,15 +26,18 @@ class MappingPickler(PlainPickler):
 
     def reducer_override(self, obj: Any) -> Any:
         """Return how to pickle `obj`."""
-        whole = arrays.mapping_of(obj)
-        if whole is None:
-            return super().reducer_override(obj)
-        if arrays.writes_to_file(obj) and whole.filename is not None and Path(whole.filename).is_file():
-            place = arrays.reduce_mapped(obj)[1]
-            return open_mapped, (machine_id(), Path(whole.filename).stat().st_ino, type(obj), *place)
-        # A writable map of an unnamed file also becomes read-only.
-        is_writable = whole.mode == "c" and obj.flags.writeable
-        return copy_of_mapped, (type(obj), arrays.unmapped(obj), is_writable)
+        return super().reducer_override(obj) if arrays.mapping_of(obj) is None else reduce_mapped(obj)
+
+
+def reduce_mapped(array: Any) -> Any:
+    """Return how to pickle a memory map, or a view of one."""
+    whole = arrays.mapping_of(array)
+    if arrays.writes_to_file(array) and whole.filename is not None and Path(whole.filename).is_file():
+        place = arrays.reduce_mapped(array)[1]
+        return open_mapped, (machine_id(), Path(whole.filename).stat().st_ino, type(array), *place)
+    # A writable map of an unnamed file also becomes read-only.
+    is_writable = whole.mode == "c" and array.flags.writeable
+    return copy_of_mapped, (type(array), arrays.unmapped(array), is_writable)
 
 
 def open_mapped(machine: str, inode: int, kind: type, file: str, *place: Any) -> Any:

@@ -345,7 +345,7 @@ def test_a_generator_keeps_its_state_on_a_machine_without_its_device():
 
 
 def test_the_random_state_of_a_gpu_outlasts_a_machine_without_it():
-    get, put, _ = generators.GENERATORS["torch"]
+    get, put, *_ = generators.GENERATORS["torch"]
 
     def draw_in_job():
         with machine(CPU):

@@ -131,7 +131,7 @@ PICKLED = {
     "integrations.torch.tensors": "make_memory",
     "integrations.transformers.resume": "LocalProgress",
     "integrations.triton.pickling": "decorate",
-    "joblib": "Backend _Initializer _Initializer.call _fetch_result _run",
+    "joblib": "Backend _Initializer _Initializer.call _fetch_result _run _run_tasks",
     "kernel.host.job": "keep_kernel",
     "kernel.process.job_setup": "_Choice",
     "kernel.saving.cell_session": "StoredPosition",

@@ -250,6 +250,8 @@ class VariablePickler(Pickler):
             return self._reduce_class(obj)
         if isinstance(obj, ModuleType):
             return self._reduce_named_module(obj)
+        if self.table.reduce_map is not None and arrays.mapping_of(obj) is not None:
+            return self.table.reduce_map(obj)
         reduce_live = self.table.reduce_live
         if reduce_live is not None and arrays.writes_to_file(obj) and id(obj) not in self.table.numbers:
             return reduce_live(obj)

@@ -89,6 +89,8 @@ class Table:
         The arrays that get their own memory when they are loaded, although they share it here, by `id`.
     may_write : callable
         Returns whether the instances of a class may be `writers`.
+    reduce_map : callable or None
+        Pickles the arrays of memory maps instead.
     reduce_live : callable or None
         For a snapshot, returns the reduction of an object that only a resuming job can rebuild, or None.
     reduce_class : callable or None
@@ -116,6 +118,7 @@ class Table:
         self.is_for_one_pass = False
         self.ordinary: set[type] = set()
         self.slotted: dict[type, list[str]] = {}
+        self.reduce_map: Callable[[object], Any] | None = None
         self.reduce_live: Callable[[object], Any] | None = None
         self.reduce_class: Callable[[type], Any] | None = None
         self.copy_class: Callable[[Any, Callable[[], Any]], Any] | None = None

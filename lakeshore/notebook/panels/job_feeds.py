@@ -58,6 +58,7 @@ from lakeshore.planes.renaming import given_name
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
 from lakeshore.states import TERMINAL, State
+from lakeshore.wire.origin import is_submitted_call
 from lakeshore.worker.reporting import checkpoints, positions
 
 POLL_SECONDS = 0.05
@@ -84,7 +85,8 @@ class KeptVariables:
     @cached_property
     def _are_kept(self) -> bool:
         envelope = listed_envelope(self._stored.plane, self._stored.id)
-        return envelope is not None and ("keep" in envelope.cfg or "background" in envelope.cfg)
+        cfg = {} if envelope is None else envelope.cfg
+        return "keep" in cfg or "background" in cfg or is_submitted_call(cfg)
 
     def exist(self, row: Mapping[str, Any], now: float) -> bool | None:
         """Return whether any variables were stored, or None while a cancelled cell may still store some."""

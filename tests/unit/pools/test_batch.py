@@ -92,9 +92,13 @@ def test_a_joblib_job_of_an_earlier_release_runs(q: SyncQueue) -> None:
         def __reduce__(self) -> tuple[Any, ...]:
             return lakeshore.joblib._shared_value, (stored,)
 
+    class Fetch:
+        def __reduce__(self) -> tuple[Any, ...]:
+            return lakeshore.joblib._fetch_result, ()
+
     stored = q.submit(thunk(abs, -2))
     batch = BatchedCalls(
-        [(triple, (1,), {}), (triple, (Shared(),), {})], joblib.parallel.SequentialBackend(0)
+        [(triple, (1,), {}), (triple, (Shared(),), {})], joblib.parallel.SequentialBackend(1)
     )
-    job = thunk(functools.partial(lakeshore.joblib._run, lakeshore.joblib._FetchOfJob()), "s", dumps(batch))
+    job = thunk(functools.partial(lakeshore.joblib._run, Fetch()), "s", dumps(batch))
     assert q.result(q.submit(job, after=stored), 60)[0] == [3, 6]

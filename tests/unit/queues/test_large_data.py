@@ -228,9 +228,9 @@ def test_a_pickle_with_buffers_can_be_loaded_twice_and_joined(q):
     assert len(pickle.loads(handle.joined().data).weights) == N  # noqa: S301 - this test's own
 
 
-def test_the_payload_limit_counts_content_and_names_the_argument(q, monkeypatch):
+def test_the_payload_limit_counts_content_and_names_the_call(q, monkeypatch):
     monkeypatch.setenv("LAKESHORE_MAX_PAYLOAD", "2M")
-    with pytest.raises(PackError, match=r"LAKESHORE_MAX_PAYLOAD.* value \(2.3 MiB\)"):
+    with pytest.raises(PackError, match=r"LAKESHORE_MAX_PAYLOAD.* the data of identity \(2.3 MiB\)"):
         q.submit(thunk(identity, np.zeros(N)))
     assert (stored(q), q.count()) == ([], 0)
 
@@ -265,13 +265,16 @@ def test_a_refused_submit_leaves_no_content(q):
     assert (stored(q), q.count()) == ([], 0)
 
 
-def test_a_long_transfer_shows_a_bar_with_the_name_of_the_variable(q, monkeypatch, capsys):
+def test_a_long_transfer_shows_a_bar_with_the_name_of_the_call(q, monkeypatch, capsys):
     features = np.ones(N)
     q.submit(thunk(identity, np.zeros(N)))
     assert capsys.readouterr().err == ""
     monkeypatch.setattr(progress, "AFTER_SECONDS", 0.0)
     q.submit(thunk(lambda: features.sum()))
-    assert "lakeshore: storing features [####################] 100% of 2.3 MiB\n" in capsys.readouterr().err
+    assert (
+        "lakeshore: storing the data of <lambda> [####################] 100% of 2.3 MiB\n"
+        in capsys.readouterr().err
+    )
 
 
 def test_ctrl_c_during_a_transfer_leaves_nothing(q, monkeypatch):

@@ -275,6 +275,10 @@ def test_markers_stay_and_code_that_expects_them_gets_its_error(job):
     assert job.notes == []
 
 
+def cell_finds(path):
+    return eval(f"os.path.exists({path!r})", {"os": os, "__name__": "__main__"})
+
+
 def test_a_result_of_the_lost_part_is_set_aside_if_the_cell_looks_for_it(job):
     with job.attempt():
         job.save()
@@ -284,7 +288,7 @@ def test_a_result_of_the_lost_part_is_set_aside_if_the_cell_looks_for_it(job):
     assert "has left `result`" in job.notes.pop()
     time.sleep(2 * paths.CLOCK_NS / 1e9)
     with job.attempt():
-        assert not os.path.exists("result")
+        assert not cell_finds("result")
     assert (job.set_aside, job.notes) == ([("result", b"done")], [])
 
 
@@ -295,7 +299,7 @@ def test_a_result_of_the_lost_part_is_named_if_it_may_have_been_written_again(jo
     with job.attempt():
         with accesses.unobserved():
             Path("result").write_text("again")
-        assert os.path.exists("result")
+        assert cell_finds("result")
     assert "found `result`" in job.notes[0]
 
 
