@@ -187,7 +187,6 @@ class Executor(concurrent.futures.Executor):
             else:
                 thunks = self._batches(fn, calls, size, are_apart=are_apart)
             is_plain = not has_mapped(fn)
-            plane = self.queue.plane
             thunks = [
                 pooled(call, self._id, is_plain_function=is_plain, is_simple=are_simple) for call in thunks
             ]
