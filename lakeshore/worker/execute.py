@@ -230,7 +230,9 @@ class _Run:
         fetching = wire.fetch_result.set(self._result_of)
         try:
             described = resumable.to_load(envelope.fn)
-            with Assigned(copies.collected, loaded):
+            # The task of a study may have `os.path.exists` in its globals.
+            is_study = envelope.key is not None and "pooled" in envelope.fn
+            with Assigned(copies.collected, loaded), _reporting_looks() if is_study else _NO_CONTEXT:
                 if self.call is None:
                     opener = self._state.sink.content.open if envelope.content else None
                     fn = loading.function(described, rules, mount, opener)
@@ -370,3 +372,9 @@ class _Run:
         else:
             data, metadata = display.formatted(obj)
             self._state.sink.display(data, None, metadata)
+
+
+def _reporting_looks() -> AbstractContextManager[None]:
+    from lakeshore.tracking.patches import reporting_looks  # few jobs need it
+
+    return reporting_looks()

@@ -366,7 +366,10 @@ def test_a_task_does_not_change_a_shared_value_for_the_others(q: SyncQueue, kind
 
 def test_a_late_task_that_cannot_be_pickled_raises(q: SyncQueue) -> None:
     tasks = (joblib.delayed(id)(value) for value in (*range(20), (n for n in ())))
-    with joblib.parallel_config("lakeshore", queue=q), pytest.raises(TypeError, match="generator"):
+    with (
+        joblib.parallel_config("lakeshore", queue=q),
+        pytest.raises(lakeshore.CaptureError, match="generator"),
+    ):
         joblib.Parallel(2, batch_size=1, timeout=60)(tasks)
 
 

@@ -133,15 +133,17 @@ def test_a_worker_runs_whatever_stands_in_for_a_patched_module(q, make, monkeypa
     assert "hello" in str(printed_by(q, greet))
 
 
+def import_lightgbm():
+    print(importlib.import_module("lightgbm.basic").__name__)
+
+
 def test_a_library_of_another_shape_can_be_imported_in_a_job(q, tmp_path, monkeypatch, caplog):
     (tmp_path / "lightgbm").mkdir()
     (tmp_path / "lightgbm" / "__init__.py").touch()
     (tmp_path / "lightgbm" / "basic.py").write_text("def __getattr__(name):\n    raise KeyError(name)\n")
     monkeypatch.syspath_prepend(tmp_path)
     try:
-        assert "basic" in str(
-            printed_by(q, lambda: print(importlib.import_module("lightgbm.basic").__name__))
-        )
+        assert "basic" in str(printed_by(q, import_lightgbm))
     finally:
         sys.modules.pop("lightgbm.basic", None)
         sys.modules.pop("lightgbm", None)

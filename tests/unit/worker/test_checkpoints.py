@@ -366,7 +366,7 @@ def test_a_live_reader_gets_no_value_of_two_attempts(q, monkeypatch, isolation):
 @pytest.fixture
 def released_client(monkeypatch):
     """Submit as a client does that reads no content, so that large values are frames."""
-    monkeypatch.setattr(sys.modules["lakeshore.functions.thunk"], "ACCEPTS", 1)
+    monkeypatch.setattr(sys.modules["lakeshore.functions.envelopes"], "ACCEPTS", 1)
 
 
 @pytest.fixture
