@@ -22,6 +22,7 @@ from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions.project import sources
 from lakeshore.functions.project.bundle import Bundle
+from lakeshore.functions.project.import_path import has_entry
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME, READS_PACKAGE_DATA, parts_of, strings_among
 from lakeshore.functions.uses import imports_of
 
@@ -96,9 +97,12 @@ class CallCollector(Collector):
         codes = [*self.codes, *(each.__code__ for probe in probes for each in probe.functions)]
         package = getattr(sys.modules["__main__"], "__package__", None) or ""
         words = set[str]().union(*map(identifiers, codes))
+        named = sources.named_by(strings_among(texts))
+        if not words.isdisjoint(IMPORTS_BY_NAME | READS_PACKAGE_DATA):
+            named.update(filter(has_entry, strings_among(texts)))
         wanted = sources.Wanted(
             needed=frozenset(self.modules.union(*(modules_imported(code, package) for code in codes))),
-            possible=frozenset([*loaded_own_modules(), *sources.named_by(strings_among(texts))]),
+            possible=frozenset([*loaded_own_modules(), *named]),
             imports_by_name=not words.isdisjoint(IMPORTS_BY_NAME),
             reads_data=not words.isdisjoint(READS_PACKAGE_DATA),
         )

@@ -41,7 +41,7 @@ def is_users(module: object) -> bool:
 def key_of(obj: Any) -> Key | None:
     """Return the key of one of the user's classes or sentinels, or None if no reader can have it."""
     name = str(getattr(obj, "__qualname__", obj.__name__))
-    if "<locals>" in name or not is_users(obj.__module__):
+    if "<locals>" in name or not is_users(getattr(obj, "__module__", "builtins")):
         return None
     digest = b""
     with contextlib.suppress(Exception):  # the `repr` of an attribute may raise anything
@@ -114,7 +114,7 @@ def _is_cached(value: object) -> bool:
 def _is_code(value: Any) -> bool:
     """Return whether a value is one of the user's functions or classes, or a wrapper of such a function."""
     if issubclass(type(value), (type, FunctionType)):
-        return is_users(value.__module__)
+        return is_users(getattr(value, "__module__", "builtins"))
     return any(map(_is_code, _wrapped_by(value)))
 
 

@@ -187,7 +187,8 @@ def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
         return True
     if place.path in origin.received:  # the other process may have assigned what this one has imported
         return False
-    if not is_near and is_editable(origin.name) and not _may_have_changed(origin, place):
+    is_far_package = not is_near and is_editable(origin.name)
+    if is_far_package and not origin.is_changed(place) and not guesses.may_be_sent(origin, place):
         return True  # the other machine has its own installation, with its own paths and credentials
     if _is_unused_key(place):
         return True
@@ -206,7 +207,8 @@ def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
 
 def _is_before_reload(value: Any) -> bool:
     """Return whether a reload has replaced a definition, which another module had imported by name."""
-    if not issubclass(type(value), (type, FunctionType)) or not is_own(sys.modules.get(value.__module__)):
+    is_definition = issubclass(type(value), (type, FunctionType))
+    if not is_definition or not is_own(sys.modules.get(getattr(value, "__module__", ""))):
         return False
     is_reloaded = value.__qualname__ in origin_of(value.__module__).reloaded
     return is_reloaded and vars(sys.modules[value.__module__]).get(value.__qualname__) is not value
@@ -223,14 +225,6 @@ def _is_unused_key(place: Place) -> bool:
     codes = (code for each in recorded_origins().values() if each.code for code in nested_codes(each.code))
     is_named = any(place.path in code.co_names for code in codes)
     return not is_named and place.path not in unobserved.uses_so_far(()).mentioned
-
-
-def _may_have_changed(origin: Origin, place: Place) -> bool:
-    if origin.is_changed(place):
-        return True
-    # A job records its modules after each import, so only a kernel has to guess.
-    is_doubtful = unobserved.has_statements() and guesses.is_doubtful(origin, place)
-    return is_doubtful and guesses.may_be_sent(origin, place)
 
 
 def _is_of_machine(value: object) -> bool:

@@ -43,11 +43,6 @@ def end_statement() -> None:
     _statement = None
 
 
-def has_statements() -> bool:
-    """Return whether this process is a notebook's kernel with the extension."""
-    return _has_statements
-
-
 @dataclass(slots=True)
 class Uses:
     """The names of the variables and attributes that some code uses.

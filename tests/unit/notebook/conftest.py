@@ -12,6 +12,7 @@ import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +21,9 @@ from IPython.utils.capture import capture_output
 from traitlets.config import Config
 
 from lakeshore import Dispatch, SyncQueue, run_worker
+from lakeshore.base.integrations import registry
+from lakeshore.cells import generators
+from lakeshore.cells.settings import process_settings
 from lakeshore.notebook import planes
 from lakeshore.planes.default import set_default_plane
 
@@ -98,8 +102,13 @@ def interrupt_inside(*functions: str) -> Iterator[None]:
 
 
 @pytest.fixture
-def bare_shell() -> Iterator[InteractiveShell]:
+def bare_shell(monkeypatch: pytest.MonkeyPatch) -> Iterator[InteractiveShell]:
     """A shell without the extension."""
+    # Other tests have imported many large libraries. Each job would import them, to apply their settings.
+    only_numpy = SimpleNamespace(**vars(registry) | {"imported": lambda: {"numpy"} & sys.modules.keys()})
+    monkeypatch.setattr(process_settings, "registry", only_numpy)
+    monkeypatch.setattr(generators, "registry", only_numpy)
+    monkeypatch.setenv("LAKESHORE_PRELOAD", "0")
     InteractiveShell.clear_instance()
     # IPython keeps much of each earlier shell alive, and a worker collects garbage after its first job.
     gc.collect()
