@@ -68,7 +68,7 @@ class SubmittedModules:
         """Import from the bundle in the block, with these entries around the worker's import path."""
         before = list(sys.path)
         # New processes need the directories of the modules that are not where the submitter has them.
-        tops = [] if first or last else [name for name in self.bundle.modules if "." not in name]
+        tops = [name for name in self.bundle.modules if "." not in name]
         sys.path[:] = dict.fromkeys(
             [*first, *filter(None, map(self._locations.root_of, tops)), *before, *last]
         )

@@ -7,6 +7,7 @@ an ordinary pickle, and runs in the worker's own process. Whatever may need more
 from __future__ import annotations
 
 import functools
+import os
 import sys
 from collections.abc import Callable, Collection, Iterable
 from types import CodeType, ModuleType
@@ -90,7 +91,7 @@ class PlainPickler(Pickler):
         elif (role := _role_of(kind)) is Role.ARRAY:
             if self._memories.setdefault(id(_memory_of(obj)), obj) is not obj:
                 raise NeedsParcel
-        elif role is not None:
+        elif role is not None or obj is os.environ:
             raise NeedsParcel
         return super().reducer_override(obj)
 

@@ -20,7 +20,7 @@ from lakeshore.base.patching import Patches, RunCode
 from lakeshore.cells import generators
 from lakeshore.cells.resume.process.user_code import Code, UserCode
 from lakeshore.cells.settings import arguments
-from lakeshore.functions.project import module_origins, unobserved
+from lakeshore.functions.project import module_origins
 from lakeshore.tracking import accesses, wrapped_calls
 from lakeshore.wire.last_changes import LastChange
 
@@ -144,10 +144,7 @@ class LightRecord:
         async def recorded(code: CodeType, result: Any = None, **kwargs: Any) -> Any:
             module_origins.record_new()
             # A magic such as `%%capture` runs further statements, which count as a part of it.
-            if self.is_in_statement:
-                return await run_code(code, result, **kwargs)
-            unobserved.begin_statement(code)
-            if not self._is_on:
+            if self.is_in_statement or not self._is_on:
                 return await run_code(code, result, **kwargs)
             if time.time() - self._idle_since > PAUSE_SECONDS:
                 self.busy_since = time.time()
@@ -163,7 +160,6 @@ class LightRecord:
             with contextlib.suppress(Exception), panics.AsErrors():  # a cell must not fail for its record
                 self._add(_Statement.of(code), before)
             module_origins.record_new()  # the user may edit a new module before the next statement
-            unobserved.end_statement()
             return has_failed
 
         return recorded

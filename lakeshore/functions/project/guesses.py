@@ -16,14 +16,9 @@ from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.functions.project.mentions import parts_of
 from lakeshore.functions.project.module_origins import Origin, Place, recorded_origins
 from lakeshore.functions.project.module_places import is_data
-from lakeshore.functions.project.unobserved import Uses
+from lakeshore.functions.project.unobserved import uses_so_far
 
 _DEVICE: Final = re.compile(r"(cuda|mps|xpu)(:\d+)?")
-
-
-def is_assigned(origin: Origin, path: str) -> bool:
-    """Return whether code that ran before the record of a module may have assigned to a place, or into it."""
-    return path.rpartition(".")[2] in _uses_before(origin).written
 
 
 def may_be_sent(origin: Origin, place: Place) -> bool:
@@ -31,7 +26,8 @@ def may_be_sent(origin: Origin, place: Place) -> bool:
     path, _, value = place
     if is_possible_credential(path, value):
         return False
-    if is_assigned(origin, path) or hasattr(type(value), "__array__"):
+    written = uses_so_far(each.source for each in list(recorded_origins().values())).written
+    if path.rpartition(".")[2] in written or hasattr(type(value), "__array__"):
         return True
     parts = parts_of([value])
     has_tokens = any(type(part) is object for part in parts)
@@ -61,10 +57,6 @@ def can_change(value: Any) -> bool:
     hasher: object = kind.__hash__
     is_hashed_by_value = hasher not in (None, object.__hash__)  # such as a path or a date
     return not is_hashed_by_value or hasattr(kind, "__array__") or is_users_definition(kind)
-
-
-def _uses_before(origin: Origin) -> Uses:
-    return origin.gap.uses(each.source for each in list(recorded_origins().values()))
 
 
 def _is_of_machine(value: object) -> bool:

@@ -43,7 +43,6 @@ from lakeshore.functions.project.module_versions import (
     stamp_of,
 )
 from lakeshore.functions.project.plain_data import is_small_data
-from lakeshore.functions.project.unobserved import Gap
 from lakeshore.tracking.stamps import FileUse
 
 
@@ -72,8 +71,6 @@ class Origin:
         The result of `owners_in`.
     fingerprints : dict
         The `fingerprint` of the data that the import has left in each place, apart from constants.
-    gap : Gap
-        The code that may have changed the module before this record.
     outdated : dict
         The places whose value in the other process could not be sent, each with its value in this one.
     received : set of str
@@ -99,7 +96,6 @@ class Origin:
         self.source = source_of(module) or b""
         self.owners = owners_in(module)
         self.fingerprints: dict[str, Fingerprint] = {}
-        self.gap = Gap()
         self.outdated: dict[str, Any] = {}
         self.received: set[str] = set()
         self.in_parts: set[str] = set()
@@ -267,7 +263,6 @@ class Origin:
         new.has_older_code = False  # it compiles each function by itself, which gives other bytecode
         data = (place for place in self.places() if is_data(place.value))
         changed = {place.path for place in data if self.is_changed(place)}
-        new.gap = self.gap
         new.reloaded = self.reloaded
         new.changed_earlier = self.changed_earlier | changed
         for path, value in self._values.items():

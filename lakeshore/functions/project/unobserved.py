@@ -1,46 +1,22 @@
-"""Finds what may have happened to a module between its import and its record.
-
-A module is recorded after the statement that imports it. If the notebook has imported it before loading the
-extension, the record is later than that, and a script's modules are recorded only when it submits a call. A
-value then counts as imported only if the code that has run meanwhile does not use it.
-"""
+"""Finds the names that the cells of a notebook, or a script, have used and assigned so far."""
 
 from __future__ import annotations
 
 import ast
 import contextlib
 import functools
-import linecache
 import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import CodeType, FrameType
 from typing import Final
 
-from lakeshore.analysis.code_lines import line_numbers
 from lakeshore.analysis.modules import namespace_of
 from lakeshore.analysis.parsing import parse_cell, parse_source
 from lakeshore.tracking import accesses
 
 _MAGICS: Final = frozenset({"run_cell_magic", "run_line_magic"})
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
-
-_statement: CodeType | None = None
-_has_statements = False
-
-
-def begin_statement(code: CodeType) -> None:
-    """Announce a statement of the notebook, after the modules of earlier statements have been recorded."""
-    global _statement, _has_statements
-    _statement = code
-    _has_statements = True
-
-
-def end_statement() -> None:
-    """Announce that the modules of the last statement have been recorded."""
-    global _statement
-    _statement = None
 
 
 @dataclass(slots=True)
@@ -64,34 +40,14 @@ class Uses:
         self.called |= other.called
 
 
-class Gap:
-    """The code that may have run since an import. Create it together with the record of the module."""
-
-    def __init__(self) -> None:
-        self._statement = _statement
-        self._cells: tuple[str, ...] = ()
-        self._running: frozenset[str] = frozenset()
-        self._uses: Uses | None = None
-        if not _has_statements:
-            self._cells = _history() or (_script(),)
-            self._running = frozenset() if _history() else _functions_on(sys._getframe())
-
-    def uses(self, sources: Iterable[bytes]) -> Uses:
-        """Return the uses of that code, and of what it calls in the notebook and in these modules."""
-        if self._uses is None:
-            cells = self._cells if self._statement is None else (_text_of(self._statement),)
-            self._uses = _uses_of(cells, self._running, (*_history(), *sources))
-        return self._uses
-
-
 def uses_so_far(sources: Iterable[bytes]) -> Uses:
     """Return the uses of all cells or of the script, and of what they call there and in these modules."""
-    return _uses_of(_history() or (_script(),), frozenset(), tuple(sources))
+    return _uses_of(_history() or (_script(),), tuple(sources))
 
 
-@functools.lru_cache(maxsize=4)  # the modules of a package have the same gap
-def _uses_of(cells: tuple[str, ...], running: frozenset[str], sources: tuple[str | bytes, ...]) -> Uses:
-    uses = Uses(called=set(running))
+@functools.lru_cache(maxsize=4)
+def _uses_of(cells: tuple[str, ...], sources: tuple[str | bytes, ...]) -> Uses:
+    uses = Uses()
     for cell in cells:
         uses.add(_read(cell).top)
     _follow_calls(uses, [*cells, *sources])
@@ -117,29 +73,6 @@ def _content_of(file: str) -> str:
     with contextlib.suppress(OSError, ValueError):
         return Path(file).read_text("utf-8", "replace")
     return ""
-
-
-def _functions_on(frame: FrameType | None) -> frozenset[str]:
-    """Return the names of the running functions. A library may have called one, as Hydra calls ``main``."""
-    names = set()
-    while frame is not None:
-        if not str(frame.f_globals.get("__name__")).startswith("lakeshore."):
-            names.add(frame.f_code.co_name)
-        frame = frame.f_back
-    return frozenset(names)
-
-
-@functools.lru_cache(maxsize=4)
-def _text_of(statement: CodeType) -> str:
-    lines = linecache.getlines(statement.co_filename)
-    numbers = line_numbers(statement)
-    tree = parse_cell("".join(lines))
-    nodes = [] if tree is None else tree.body
-    return "\n".join(ast.unparse(node) for node in nodes if _covers(node, numbers))
-
-
-def _covers(node: ast.stmt, lines: set[int]) -> bool:
-    return any(node.lineno <= line <= (node.end_lineno or node.lineno) for line in lines)
 
 
 def _follow_calls(uses: Uses, sources: list[str | bytes]) -> None:
