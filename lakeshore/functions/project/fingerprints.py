@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from functools import cached_property
 from itertools import chain
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import xxhash
 
@@ -67,8 +67,22 @@ _SIGNS: Final[dict[str, Callable[[Any], object]]] = {
 """What shows a change to those common objects that have no pickle."""
 
 
-Fingerprint = int
-"""A checksum of data. For plain data and arrays, it is valid in other processes too."""
+class Fingerprint(NamedTuple):
+    """A checksum of data. For plain data and arrays, it is valid in other processes too.
+
+    Attributes
+    ----------
+    is_complete : bool
+        Whether it covers all parts. It cannot cover the inside of an extension's object without a pickle.
+    size_bytes : int
+        Roughly the size of the value's pickle.
+    """
+
+    number: int
+    is_complete: bool
+    size_bytes: int
+
+
 Known = dict[int, tuple[object, Fingerprint]]
 """Values with their fingerprints, by their `id`."""
 
@@ -98,7 +112,7 @@ def _read(value: object) -> Fingerprint:
             except _HasConnection:
                 return Reader(Hash(), looks_for_clients=True).read(value)
     except Exception:  # noqa: BLE001 - the value is nested too deeply, or another thread is changing it
-        return id(value)
+        return Fingerprint(id(value), is_complete=False, size_bytes=0)
 
 
 class _HasConnection(Exception):
@@ -110,10 +124,14 @@ class Hash:
 
     def __init__(self) -> None:
         self.hasher = xxhash.xxh3_128()
+        self.size_bytes = 0
+        self.is_complete = True
 
     def write(self, data: Any) -> None:
         """Add some bytes to the hash."""
-        self.hasher.update(pickle.PickleBuffer(data).raw())
+        view = pickle.PickleBuffer(data).raw()
+        self.hasher.update(view)
+        self.size_bytes += view.nbytes
 
 
 class Reader(pickle.Pickler):
@@ -129,7 +147,7 @@ class Reader(pickle.Pickler):
         """Return the checksum of a value."""
         self.fast = _is_flat(value)  # the memo would take most of the time
         self.dump(value)
-        return self._file.hasher.intdigest()
+        return Fingerprint(self._file.hasher.intdigest(), self._file.is_complete, self._file.size_bytes)
 
     def reducer_override(self, obj: Any) -> Any:
         """Return the parts of an object that the checksum covers."""
@@ -213,7 +231,7 @@ class Reader(pickle.Pickler):
     def _state(self, kind: type, part: object) -> object:
         """Return a part of the state in the pickle of a library's object, without the object's caches."""
         if _is_flat(part):  # such as the items of an array of strings
-            return Reader(self._file).read(part)
+            return Reader(self._file).read(part).number
         if type(part) is not dict:
             return part
         return {name: value for name, value in part.items() if not _is_cache(kind, name)}
@@ -238,6 +256,8 @@ class Reader(pickle.Pickler):
                 parts.append(sign(obj))
         if home == "builtins" and not kind.__flags__ & HEAP_TYPE:  # such as a view of a dict
             return parts, referents_of(kind, obj)
+        if sign is None and not callable(obj) and home != "_io":
+            self._file.is_complete = False
         return parts
 
 

@@ -167,11 +167,11 @@ def _unbound(load: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[st
 def _kept_for(call: _Call, loader: _Loader, job: Borrower | None) -> _Kept:
     version = _version_of(call, loader, job or getattr(os_process.shell(), "execution_count", None))
     given = [_checksum(call, each) for each in (*call.args, *map(call.kwargs.get, sorted(call.kwargs)))]
-    arguments = working_folder(), tuple(sorted(call.kwargs)), *given
+    arguments = working_folder(), tuple(sorted(call.kwargs)), *(each.number for each in given)
     kept = _find(call, version, arguments, job)
     if kept is None:
         value = _load(call) if job is None else _load_in_job(call, version)
-        version.checksums.add(_checksum(call, call.loader))
+        version.checksums.add(_checksum(call, call.loader).number)
         contents = classes.contents_of(value)
         own_classes = set(map(type, contents.instances))
         opaque = None if all(each.is_complete for each in given) else call
@@ -195,7 +195,7 @@ def _checksum(call: _Call, value: object) -> Fingerprint:
 
 def _version_of(call: _Call, loader: _Loader, scope: object) -> _Version:
     """Return the present version of a loader. If that is new, free the values of the earlier ones."""
-    number = _checksum(call, call.loader)
+    number = _checksum(call, call.loader).number
     version = next((each for each in loader.versions if number in each.checksums), None)
     if version is None:
         function = inspect.unwrap(call.loader)

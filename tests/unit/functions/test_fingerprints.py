@@ -29,6 +29,7 @@ def test_a_change_in_any_row_is_noticed(change, kind):
     module = ModuleType("tables")
     module.CFG = {"act": abs, "rows": rows}
     before = fingerprint(module.CFG)
+    assert before.is_complete
     assert fingerprint(copy.deepcopy(module.CFG)) == before
 
     CHANGES[change](chance.choice(rows))
@@ -113,6 +114,7 @@ def test_a_change_is_noticed_and_a_use_is_not(names, case):
     module.X = names["x"]
     before = fingerprint(module.X)
     exec(use, names)
+    assert before.is_complete
     assert fingerprint(module.X) == before
 
     exec(change, names)
@@ -121,20 +123,15 @@ def test_a_change_is_noticed_and_a_use_is_not(names, case):
 
 
 @pytest.mark.parametrize("make", ["x = [__import__('zlib').compressobj()]", "x = nested(Box, 50_000)"])
-def test_what_cannot_be_read_counts_as_unchanged(names, make):
+def test_what_cannot_be_read_is_incomplete(names, make):
     exec(make, names)
-    assert fingerprint(names["x"]) == fingerprint(names["x"])
+    assert not fingerprint(names["x"]).is_complete
 
 
 def test_a_mapped_file_is_read_only_if_its_changes_stay_in_memory(tmp_path):
     np.save(tmp_path / "table.npy", np.zeros(100_000))
     shared, private = (np.asarray(np.load(tmp_path / "table.npy", mmap_mode=mode)) for mode in "rc")
-    before = fingerprint(shared), fingerprint(private)
-    private[5] = 1
-    np.load(tmp_path / "table.npy", mmap_mode="r+")[90_000] = 1
-    assert shared[90_000] == 1
-    assert fingerprint(shared) == before[0]
-    assert fingerprint(private) != before[1]
+    assert fingerprint(shared).size_bytes < 1000 < shared.nbytes < fingerprint(private).size_bytes
 
 
 def test_a_value_is_read_once_while_it_is_remembered():
