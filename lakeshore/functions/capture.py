@@ -22,10 +22,8 @@ from lakeshore.functions.reference import reference_of
 from lakeshore.functions.source import block_of, extra_globals, inner_function, label_of, shown_file
 
 MAX_SEARCHED = 20_000
-_SEQUENCES: tuple[Any, ...] = (list, tuple, set, frozenset, deque)
 """The maximum number of objects that `path_to` visits."""
-
-"""Types whose instances are never the large part of a job."""
+_SEQUENCES: tuple[Any, ...] = (list, tuple, set, frozenset, deque)
 
 
 class LargeCaptureWarning(UserWarning):

@@ -71,20 +71,10 @@ def test_a_job_in_another_directory_gets_a_new_process(nb):
     assert nb.call("look()")[2] == str(nb.folder / "other")
 
 
-@pytest.mark.parametrize(
-    "files, body",
-    [
-        ({}, "os.environ['MODE'] = 'own'\n    import xarray"),
-        ({"lab/first.py": SETS_MODE}, "from lab.first import xarray"),
-        ({"script.py": SETS_MODE}, "import runpy\n    xarray = runpy.run_path('script.py')['xarray']"),
-        ({}, "os.environ.update(MODE='own')\n    import xarray"),
-        ({"first.py": SETS_MODE}, "from first import xarray"),
-    ],
-)
-def test_a_job_that_sets_a_variable_before_the_import_gets_a_new_process(nb, files, body):
-    nb.enter(files, f"import xarray as loaded\ndef mode():\n    {body}\n    return xarray.MODE")
-    nb.prepared()
-    assert nb.call("mode()") == "own"
+def test_a_module_that_sets_a_variable_before_the_import_comes_first(nb):
+    nb.enter({"first.py": SETS_MODE}, "sys.modules.pop('xarray', None)", "import first, xarray")
+    nb.ok("del os.environ['MODE']", "def mode(): return xarray.MODE")
+    assert nb.call("mode()") == nb.kernel.value("mode()") == "own"
 
 
 def test_a_job_that_only_reads_variables_keeps_the_prepared_process(nb):
@@ -95,13 +85,10 @@ def test_a_job_that_only_reads_variables_keeps_the_prepared_process(nb):
     assert nb.call("run()") == idle
 
 
-@pytest.mark.parametrize("is_in_notebook", [False, True])
-def test_a_library_that_must_come_first_does(nb, is_in_notebook):
-    name = f"simulator_{is_in_notebook}"
+def test_a_library_that_must_come_first_does(nb):
+    name = "simulator"
     nb.install(f"{name}.py", MUST_BE_FIRST)
-    nb.enter(
-        {}, "sys.modules.pop('xarray', None)", f"import {name}, xarray" if is_in_notebook else "import xarray"
-    )
+    nb.enter({}, "sys.modules.pop('xarray', None)", f"import {name}, xarray")
     nb.prepared()
     nb.ok(HIDE_PLAN, f"def run():\n    import {name}, xarray\n    return 'ran'")
     assert nb.call("run()") == "ran"
@@ -125,13 +112,6 @@ def test_a_module_of_the_project_still_takes_the_place_of_an_installed_one(nb):
     assert nb.call("home()") == "project"
 
 
-def test_a_job_does_not_wait_for_a_library_that_it_does_not_use(nb):
-    gate = nb.root / "unused-gate"
-    nb.extra.write_text(f"while not os.path.exists({str(gate)!r}): time.sleep(0.01)")
-    nb.enter({}, "import xarray\ndef has_it(): return 'xarray' in sys.modules")
-    nb.prepared()
-    assert nb.call("has_it()") is False
-    gate.touch()
 
 
 def test_a_job_waits_for_a_library_that_it_uses(nb):

@@ -331,8 +331,7 @@ def current_origin(name: str) -> Origin:
 
 def record_new() -> None:
     """Record the modules that were imported or reloaded since the last call."""
-    global _n_modules, n_statements
-    n_statements += 1
+    global _n_modules
     is_current = (
         namespace_of(sys.modules.get(name)).get("__spec__") is origin.spec
         for name, origin in _origins.copy().items()
