@@ -30,14 +30,14 @@ def test_an_input_is_treated_alike_with_resume(notebook, name):
     assert_same_everywhere(notebook, PROJECTS[name], ["resume"])
 
 
-def test_run_names_an_open_file_that_a_repeated_import_has_changed(notebook):
+def test_a_repeated_import_leaves_a_file_that_the_module_has_open(notebook):
     source = (
         "import os\nwith open('a.bin', 'wb') as f:\n    f.write(os.urandom(16))\nx = open('a.bin', 'rb')\n"
     )
     notebook.enter({"work.py": f"{source}def use():\n    return x.read()\n"}, "import work")
-    seen = notebook.kernel.run("%%lakeshore run --fresh\nvalue = work.use()")
-    assert seen.error == "InvocationFailed"
-    assert "`a.bin` open, which has changed since" in seen.text
+    before = (notebook.folder / "a.bin").read_bytes()
+    notebook.ok("%%lakeshore run --fresh\nvalue = work.use()")
+    assert notebook.kernel.value("value") == before == (notebook.folder / "a.bin").read_bytes()
 
 
 def test_no_key_was_stored(notebook):

@@ -274,8 +274,6 @@ class Origin:
 
 _origins: dict[str, Origin] = {}
 _n_modules = 0
-n_statements = 0
-"""The number of calls of `record_new`. ``%autoreload`` replaces code only between two statements."""
 
 
 def _unwrapped(value: Any) -> Any:

@@ -198,7 +198,7 @@ def test_jobs_of_one_name_are_told_apart_by_their_arguments(nb: Notebook) -> Non
     shown = repr(nb("%lakeshore ls"))
     assert "lr=0.1)" in shown and "lr=0.2)" in shown
     assert "lr=0.2)" in nb.run("%lakeshore stream {fits[1]}").out
-    assert "fit([0, 1, 2" in nb.run("%%lakeshore submit gpu\nfit(data, lr=0.3)").out
+    assert "fit(…, lr=0.3)" in nb.run("%%lakeshore submit gpu\nfit(data, lr=0.3)").out
 
 
 def test_show_writes_times_for_people(nb: Notebook) -> None:
