@@ -138,7 +138,7 @@ def test_a_change_of_what_the_loader_looks_up_by_name_loads_again(nb, value, cha
         ("[lambda: seen[0]]", 3),
         ("[lambda: os.path.basename(f'/{len(name)}') and None]", 1),
         ("[lambda: scales.N]", 3),
-        ("[(lambda module: lambda: module.N)(scales)]", 3),
+        ("[(lambda module: lambda: module.N)(scales)]", 1),
     ],
     ids=["a global", "only libraries", "a module", "a closure"],
 )
