@@ -239,7 +239,7 @@ def test_an_import_that_fails_or_opens_a_gpu_is_left_to_the_job(tmp_path, extra)
         nb.call("pid()")
         nb.extra.unlink()
         assert nb.call("look()")[3] == "1"
-        assert len(nb.importers()) == 2, "the worker has tried that import again"
+        assert len(nb.importers()) == 3, "beside the two jobs, the worker has tried that import again"
 
 
 @pytest.mark.parametrize("worker", ["thread", "process", "detached"])

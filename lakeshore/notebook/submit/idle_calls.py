@@ -126,7 +126,8 @@ class IdleCalls:
             ):
                 return {"shown" if magic.name in ("", "lakeshore") else "run"}
             case ast.stmt() if isinstance(node, DEFINITIONS) and name in loads(node):
-                return {"run"} if name in free_names(as_module(node)) else set()
+                mention = ast.parse(node.name).body  # what a definition reads counts only where it is used
+                return {"run"} if name in free_names(as_module(node, *mention)) else set()
             case ast.Lambda() | ast.GeneratorExp() if name in loads(node):
                 return {"run"}
         return {"run"} if isinstance(node, ast.Name) and node.id in REACHES_NAMES else set()

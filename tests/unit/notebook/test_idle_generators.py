@@ -78,6 +78,7 @@ def header(nb: Any, request: pytest.FixtureRequest) -> Any:
         "inv = fetch(3)\nprint(inv)",
         "inv = trainer.count(3)\nprint(inv)",
         "trainer.count(3)",
+        "!true\ninv = train(3)\ninv",
     ],
 )
 def test_the_call_is_submitted(nb: Any, header: str, cell: str) -> None:
@@ -121,7 +122,6 @@ def test_later_lines_get_the_ids_of_a_sweep(nb: Any, header: str, calls: str) ->
         "print(train(3))",
         "def main():\n    train(3)\nmain()",
         "%time inv = train(3)",
-        "!true\ninv = train(3)\ninv",
         "for steps in (1, 2):\n    trainer.fit(steps)",
         "a = trainer.fit(1)\nb = trainer.fit(2)",
     ],
