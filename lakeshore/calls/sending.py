@@ -319,7 +319,7 @@ class _Calls:
         imports = environment.imports(self._light, namespace)
         return Head(
             records=list(map(_packable, records)),
-            firm=sorted(name for name in collector.firm if not name.startswith(ROOT)),
+            firm=self._firm(),
             unsent=collector.unavailable,
             lasting=lasting,
             state=blake3(repr(state).encode()).digest(16),
@@ -335,6 +335,13 @@ class _Calls:
             n_first=len(own_path(is_first=True)),
         )
 
+    def _firm(self) -> list[str]:
+        return sorted(name for name in self._collector.firm if not name.startswith(ROOT))
+
+    def _uses_once(self, names: Iterable[str]) -> bool:
+        probes = filter(None, map(self._collector.packer.probes.get, names))
+        return any("once" in identifiers(each.__code__) for probe in probes for each in probe.functions)
+
     def _stored(self, value: object, records: Iterable[StoredRecord], *, is_shared: bool) -> _Stored:
         split = self._split
         others = split.take()
@@ -349,10 +356,9 @@ class _Calls:
         """Return the entries of `CallParcel` that are the same for all jobs."""
         collector, bundle = self._collector, self._bundle
         needed = [bundle.modules[name].source for name in bundle.needed]
-        may_keep = any("once" in identifiers(code) for code in collector.codes)
         fields: dict[str, Any] = {
             "preloads": list(preloads.before(bundle)) if is_in_notebook() else [],
-            "may_keep": may_keep or any(b".once" in source for source in needed),
+            "may_keep": self._uses_once(self._firm()) or any(b".once" in source for source in needed),
         }
         if bundle.modules:
             fields["modules"] = bundle.packed
@@ -393,6 +399,7 @@ class _Calls:
             number=number,
             **self._common,  # type: ignore[typeddict-item]
         )
+        parcel["may_keep"] |= self._uses_once(places.values())
         is_bound = len(places) > 1
         if places[FUNCTION] not in self._of_functions:
             self._of_functions[places[FUNCTION]] = self._function_fields(call)

@@ -399,7 +399,7 @@ def _panel(notebook):
     [
         ("--ranks 2", "def f(): pass\njob = f()", "run.checkpoint"),
         ("", "async def f(): pass\njob = f()", "is async"),
-        ("", "for n in range(3):\n    yield n", "Move a loop that yields into a function"),
+        ("", "for n in range(3):\n    yield n", "Put the code into a function"),
     ],
     ids=["ranks", "async", "cell that yields"],
 )

@@ -256,6 +256,6 @@ def test_a_worker_that_the_notebook_has_started_learns_of_later_imports(tmp_path
 def test_a_variable_turns_it_off(tmp_path):
     with contextlib.closing(SparesSubmitter(tmp_path, LAKESHORE_PRELOAD="0")) as nb:
         nb.enter({}, "import xarray, time\ndef pid(): return os.getpid()")
-        nb.call("pid()")
+        job = nb.call("pid()")
         nb.ok("time.sleep(2)")  # four idle claims
-        assert nb.importers() == []
+        assert [pid for pid, *_ in nb.importers()] == [job]
