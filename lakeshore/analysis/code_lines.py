@@ -1,7 +1,3 @@
 """Find the lines of source from which code was compiled."""
 
 from __future__ import annotations
-
-from types import CodeType
-
-

@@ -31,6 +31,7 @@ from lakeshore.cells.settings import early_settings, environment, private_file, 
 from lakeshore.cells.settings.base import RECORDERS
 from lakeshore.errors import DispatchError, PickleRefused
 from lakeshore.functions import submitter, transport
+from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.project import bundle, module_origins
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import working_folder
@@ -168,7 +169,8 @@ class ParcelCall:
             numbers = (n for each in self._records if each.is_shared or is_scheduled for n in each.generators)
             branch = self._state.envelope.id if is_scheduled else option["number"]
             randomness.move_on(map(self._table.objects.__getitem__, numbers), branch)
-        return values[option["places"][FUNCTION]], args, kwargs
+        function = values[option["places"][FUNCTION]]
+        return function.fn if isinstance(function, BodyWrapper) else function, args, kwargs
 
     @without_collections()
     def _values(self) -> dict[str, Any]:

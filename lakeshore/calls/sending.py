@@ -9,6 +9,7 @@ import linecache
 import os
 import re
 import sys
+import threading
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -25,6 +26,8 @@ from lakeshore.analysis.excerpts import excerpt
 from lakeshore.analysis.parsing import imported_names
 from lakeshore.analysis.source_scan import strings_in
 from lakeshore.analysis.syntax import parsed
+from lakeshore.base import caching
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.processes.identity import this_process
 from lakeshore.base.warning import warn_user
 from lakeshore.calls import environment
@@ -45,7 +48,9 @@ from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.envelopes import Described
 from lakeshore.functions.plain import Arguments
 from lakeshore.functions.project import preloads
+from lakeshore.functions.project.fingerprints import remembering
 from lakeshore.functions.project.import_path import own_path
+from lakeshore.functions.reference import by_reference
 from lakeshore.functions.results import shown
 from lakeshore.functions.source import qualname_of, source_text, where
 from lakeshore.functions.submitter import is_in_notebook, notebook_shell
@@ -72,6 +77,7 @@ _SINGLE_BYTES: Final = 32 * 1024
 """The same for a part of one job, for which content costs another transaction."""
 _IPYTHON_LINE: Final = re.compile(r"^([ \t]*)([\w, ]+=[ \t]*)?(%+[a-z]|!(?!=)).*", re.MULTILINE)
 _MODULES: Final = Label("your modules")
+_of_pools: Final[dict[str, dict[str, Any]]] = {}
 
 
 class _Stored(NamedTuple):
@@ -97,9 +103,10 @@ def describe(
     if not batch.get(call):
         calls = _with_later(call, batch)
         split = split or Split(bool)
-        packed = _Calls(calls, plane, split, _on_wire(calls, reference, plane))
-        if packed.is_tangled:
-            packed = _Calls(calls, plane, split, {})
+        with remembering({}):
+            packed = _Calls(calls, plane, split, _on_wire(calls, reference, plane))
+            if packed.is_tangled:
+                packed = _Calls(calls, plane, split, {})
         for number, each in enumerate(calls):  # a batch may have one call several times
             batch.setdefault(each, deque()).append((packed, number))
         if id != TRIAL:
@@ -195,7 +202,8 @@ class _Calls:
 
     def _places_of(self, call: Thunk) -> dict[str, str]:
         """Give a name to the function, and to each argument that does not stay in the envelope."""
-        values: dict[str, Any] = {FUNCTION: _body(call)}
+        # The name of an installed udf leads to its wrapper, so the function alone would be copied.
+        values: dict[str, Any] = {FUNCTION: call.fn if by_reference(call.fn) else _body(call)}
         if call not in self._on_wire:
             named = [*enumerate(call.args), *((f"={key}", each) for key, each in call.kwargs.items())]
             values |= {str(place): each for place, each in named if not _has_no_identity(each)}
@@ -208,7 +216,7 @@ class _Calls:
     def _settings(self) -> dict[str, Any]:
         """Return the generators and, in a notebook, the settings of libraries."""
         states, has_ranks = generators.states(), bool(self._first.options.ranks)
-        values = process_settings.read() if is_in_notebook() else {}
+        values = _settings_for(self._first.pool) if is_in_notebook() else {}
         # As under torchrun, ranks without a seed draw their own numbers. Neither must a program's job import
         # a library only for a state that nobody knows.
         sent = randomness.seeded() if has_ranks or not values else set(states)
@@ -473,6 +481,13 @@ class _Calls:
         return blake3(repr([values, sources, files, environment.digest()]).encode()).digest(16)
 
 
+def _settings_for(pool: str) -> dict[str, Any]:
+    """Return the settings of libraries. joblib submits later tasks from a thread that lacks the caller's."""
+    if pool not in _of_pools or threading.current_thread() is threading.main_thread() or not pool:
+        caching.remember(_of_pools, pool, process_settings.read(), most=8)
+    return dict(_of_pools[pool])
+
+
 def resume_option(plane: Plane | None, kind: str, sources: dict[str, str]) -> Resume:
     """Return how a call of this `kind` resumes. A worker adds save points to its `sources`."""
     store = None if plane is None else capabilities(plane).path
@@ -488,12 +503,14 @@ def _cannot_pickle(table: Table, value: object) -> bool:
     return not can_pickle(value, table)
 
 
-def _has_no_identity(value: object) -> bool:
+def _has_no_identity(value: Any) -> bool:
     """Return whether an argument can stay in the envelope, where listings read it."""
     kind = type(value)
     if kind is tuple:
-        return len(value) < 64 and all(map(_has_no_identity, value))  # type: ignore[arg-type, call-overload]
-    return value is None or kind in (bool, int, float, wire.ResultOf) or (kind is str and len(value) < 4096)  # type: ignore[arg-type]
+        return len(value) < 64 and all(map(_has_no_identity, value))
+    if kind is str:  # a parcel leaves out the keys of its clients
+        return len(value) < 4096 and not is_possible_credential("", value)
+    return value is None or kind in (bool, int, float, wire.ResultOf)
 
 
 def _packable(record: StoredRecord) -> list[Any]:

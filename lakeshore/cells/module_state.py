@@ -66,6 +66,8 @@ def reduce_module(module: ModuleType, can_send: CanSend, *, is_near: bool, is_gu
             values[place.path] = place.value
         elif not is_withheld and (parts := _changed_parts(origin, place, can_send)) is not None:
             values[place.path] = Call(merged, (name, place.path, parts))
+            if is_editable(name) and () in dict(parts).values():  # a repeated set-up call may fill these in
+                left.add(place.path)
         elif origin.is_changed(place):
             left.add(place.path)
     deleted = origin.paths() - present.keys() - left
@@ -174,6 +176,8 @@ def _is_sendable(origin: Origin, place: Place, can_send: CanSend) -> bool:
         return False
     if not origin.is_rebound(place) and is_editable(origin.name) and "intern" in origin.identifiers:
         return False  # such a module compares strings by identity, which their copies do not keep
+    if origin.is_rebound(place) and place.path in unobserved.uses_so_far(()).written:
+        return can_send(place.value)  # the notebook has given the module a value, which may be a client
     with leaving_clients():
         return can_send(place.value)
 

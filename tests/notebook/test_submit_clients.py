@@ -93,12 +93,12 @@ def test_a_module_keeps_the_client_that_the_notebook_gave_it(notebook):
 
 
 @pytest.mark.parametrize("queue", ["q", "p"])
-def test_rows_without_a_commit_are_named_and_leave_no_lock(notebook, queue):
+def test_rows_without_a_commit_fail_the_job_and_leave_no_lock(notebook, queue):
     add = "def add(a, commits):\n    x.execute('insert into t values (?)', [a])\n    commits and x.commit()"
     notebook.enter({}, TABLE, "x.execute('pragma busy_timeout = 0')", add)
     notebook.queue = queue
-    notebook.call("add(1, False)")
-    assert "Call `commit()` in the job" in notebook.log()
+    seen = notebook.kernel.run(f"%%lakeshore submit {queue} --retries 0 -q -w 60\nadd(1, False)")
+    assert "has not committed" in seen.text
     notebook.ok("add(2, True)")
     notebook.call("add(3, True)")
     assert "commit()" not in notebook.log()

@@ -163,8 +163,7 @@ def test_each_job_of_a_series_has_its_own_version_of_a_long_list(nb):
 
 
 def test_a_package_that_is_imported_again_gets_its_set_up_again(tmp_path):
-    # The dict cannot be pickled, so only the repeated statement can carry the change.
-    source = "LONG = {0: (n for n in ()), 900: len}\nSEEN = []"
+    source = "import socket\nLONG = {0: socket.socket(), 900: len}\nSEEN = []"
     spoil = "def spoil():\n    m.SEEN.append(1)\n    return m.LONG[900], len(m.SEEN), os.getpid()"
     with contextlib.closing(Submitter(tmp_path, "detached")) as nb:
         nb.worker = "api"  # whose calls share a process

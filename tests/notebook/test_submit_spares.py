@@ -112,8 +112,6 @@ def test_a_module_of_the_project_still_takes_the_place_of_an_installed_one(nb):
     assert nb.call("home()") == "project"
 
 
-
-
 def test_a_job_waits_for_a_library_that_it_uses(nb):
     gate = nb.root / "import-gate"
     nb.extra.write_text(f"while not os.path.exists({str(gate)!r}): time.sleep(0.01)")

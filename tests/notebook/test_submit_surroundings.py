@@ -164,12 +164,12 @@ def late():
 
 
 def test_a_setting_that_cannot_be_sent_gives_a_note(kernel):
-    kernel.ok("""import numpy, threading
-lock = threading.Lock()
+    seen = kernel.run("""import numpy, threading
+lock = (n for n in ())
 with numpy.printoptions(formatter={'int': lambda x: str(lock)}):
-    job = q.submit(thunk(pow, 2, 3).with_options(log=True))""")
+    job = q.submit(thunk(lambda: int(numpy.power(2, 3))))""")
+    assert "NumPy settings" in seen.text
     assert result(kernel) == 8
-    assert "NumPy settings" in log(kernel)
 
 
 def test_set_up_statements_and_plug_ins_are_repeated(start, tmp_path):
@@ -261,7 +261,7 @@ def test_a_shared_plane_stores_only_what_is_named(start, tmp_path):
             assert "read" in text
             assert SECRET not in text
 
-        kernel.ok("%%lakeshore submit gpu -o job --retries 0 --cell\nos.environ['FROM_LOGIN']")
+        kernel.ok("%%lakeshore submit gpu --retries 0\njob = (lambda: os.environ['FROM_LOGIN'])()")
         cli(*work)
         assert "--env FROM_LOGIN" in log(kernel)
 
