@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import linecache
 import os
+import re
 import sys
 import traceback
 from collections.abc import Callable, Iterator, Mapping
@@ -242,6 +243,8 @@ class ParcelCall:
         """Explain an error that a missing variable has caused."""
         *_, (frame, _) = traceback.walk_tb(error.__traceback__)
         name = str(error.name if isinstance(error, NameError | AttributeError) else (*error.args, "")[0])
+        if unpickled := re.match(r"Can't get attribute '(\w+)'", str(error.args[:1] and error.args[0])):
+            name = unpickled[1]
         sent = self._option.get("environment")
         if type(error) is KeyError and frame.f_globals is vars(os):
             if sent is not None and name not in variables.unpacked(sent["variables"]).withheld:

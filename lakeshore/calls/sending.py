@@ -20,7 +20,7 @@ from blake3 import blake3
 
 from lakeshore import settings, wire
 from lakeshore.analysis import lazy_imports
-from lakeshore.analysis.bytecode import identifiers
+from lakeshore.analysis.bytecode import globals_read, identifiers
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.excerpts import excerpt
 from lakeshore.analysis.parsing import imported_names
@@ -29,6 +29,7 @@ from lakeshore.analysis.syntax import parsed
 from lakeshore.base import caching
 from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.processes.identity import this_process
+from lakeshore.base.text import some
 from lakeshore.base.warning import warn_user
 from lakeshore.calls import environment
 from lakeshore.calls.collecting import CallCollector
@@ -250,6 +251,10 @@ class _Calls:
             *unread.take_notes("notebook", "job"),
             *collector.own.notes(collector.modules),
         ]
+        unsent = sorted(filter(Kind.SETTING.includes, packer.refused))
+        notes += [f"the {label_of(name)} cannot be copied: {packer.refused[name]}" for name in unsent]
+        if lacking := sorted(set().union(*map(globals_read, collector.codes)) & collector.unavailable.keys()):
+            notes.append(f"a job may load code that uses {some([f'`{n}`' for n in lacking])}, which it lacks")
         for note in notes:
             warn_user(note, EnvironmentWarning)
 

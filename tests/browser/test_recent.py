@@ -18,7 +18,8 @@ from lakeshore import SyncQueue, run_worker
 shell = get_ipython()
 shell.run_line_magic("load_ext", "lakeshore")
 shell.run_line_magic("lakeshore", "plane recent.sqlite")
-shell.run_cell_magic("lakeshore", "submit gpu -q --name kept", "answer = 6 * 7\\nz = '{EVIL}'\\nprint('all done')")
+cell = "answer = 6 * 7\\nz = '{EVIL}'\\nprint('all done')"
+shell.run_cell_magic("lakeshore", "submit gpu -q --name kept", cell)
 run_worker(SyncQueue("gpu"), once=True)
 shell.run_cell_magic("lakeshore", "submit gpu -q", "def fit(x): return x\\n[fit(x) for x in range(3)]")
 """

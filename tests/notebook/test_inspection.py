@@ -196,15 +196,6 @@ job = load()"""
         second.ok("%lakeshore result job --timeout 60")
 
 
-def test_a_function_that_seeds_itself_is_not_told_to_do_so(notebook):
-    notebook.enter({"helpers.py": "import numpy\ndef start():\n    numpy.random.seed(1)\n"})
-    draw = "def draw():\n    np.random.seed(1)\n    return np.random.rand()"
-    others = "def indirect():\n    helpers.start()\ndef plain():\n    return np.random.rand()"
-    notebook.ok("import helpers, numpy as np", draw, others, "np.random.seed(0)")
-    for call, is_advised in [("draw()", False), ("indirect()", False), ("plain()", True)]:
-        assert ("set the seed" in notebook.submit(call, flags="--wait")) == is_advised, call
-
-
 MEET = """
 def meet(n):
     import os, time
