@@ -66,7 +66,7 @@ def reduce_module(module: ModuleType, can_send: CanSend, *, is_near: bool, is_gu
             values[place.path] = place.value
         elif not is_withheld and (parts := _changed_parts(origin, place, can_send)) is not None:
             values[place.path] = Call(merged, (name, place.path, parts))
-            if is_editable(name) and () in dict(parts).values():  # a repeated set-up call may fill these in
+            if is_editable(name) and any(len(each) != 1 for _, each in parts):  # a set-up call may add these
                 left.add(place.path)
         elif origin.is_changed(place):
             left.add(place.path)
