@@ -140,8 +140,8 @@ def test_a_queued_method_is_cancelled_by_its_variable(notebook):
 def test_a_method_resumes_and_stores_what_it_has_changed(notebook):
     notebook.enter({}, TRAINER, "rates = [0.1]")
     submit(notebook, "reached('before')\nn = 4 + len(rates)\njob = trainer.fit(n, 3)", "--resume --cell")
-    notebook.ok("rates = [0.2]", "%lakeshore load job")
-    assert notebook.kernel.value("(job, n, trainer.total, rates)") == (10, 5, 10, [0.2])
+    notebook.ok("rates = [0.2]", "%lakeshore load job", "found = job, n, trainer.total, rates")
+    assert notebook.kernel.value("found") == (10, 5, 10, [0.2])
     assert (n_crashes(notebook), times_run(notebook, "before"), times_run(notebook, 0)) == (1, 1, 1)
     assert "the cell resumed" in notes_of(notebook, "_lakeshore")
 

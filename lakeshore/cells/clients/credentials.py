@@ -162,7 +162,7 @@ class Hidden:
         if len(pieces) == 1 and not stored:
             return None
         has_key = any(key in text for key in self._keys)
-        if is_variable and not has_key:
+        if is_variable and name.isidentifier() and not has_key:  # unlike the argument of a call
             return None
         is_required |= has_key and self._requires_keys
         pieces[1::2] = [self.references[each] for each in pieces[1::2]]
