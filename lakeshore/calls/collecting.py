@@ -97,6 +97,7 @@ class CallCollector(Collector):
         codes = [*self.codes, *(each.__code__ for probe in probes for each in probe.functions)]
         package = getattr(sys.modules["__main__"], "__package__", None) or ""
         words = set[str]().union(*map(identifiers, codes))
+        words.update(word for probe in probes for name in probe.used for word in name.split("."))
         named = sources.named_by(strings_among(texts))
         if not words.isdisjoint(IMPORTS_BY_NAME | READS_PACKAGE_DATA):
             named.update(filter(has_entry, strings_among(texts)))

@@ -136,7 +136,7 @@ def test_a_job_that_catches_the_error_says_what_it_has_lacked(notebook, sender):
     notebook.ok("def attempt(source):\n    try: return source.read()\n    except Exception: return 0")
     text = outcome(notebook, sender, "attempt(use_it('OfDSN.pkl'))").text
     assert notebook.ok("out") == "0"
-    assert "`DSN`" in text
+    assert ("`DSN`" if sender == "run" else "which it lacks") in text
 
 
 def test_a_cell_that_takes_the_namespace_gets_no_credential_that_it_does_not_name(notebook):
