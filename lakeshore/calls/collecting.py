@@ -19,6 +19,7 @@ from lakeshore.cell_jobs.client.inputs import used_modules
 from lakeshore.cell_jobs.client.modules import Modules
 from lakeshore.cell_jobs.held.job_inputs import JobInputs
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
+from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions.project import sources
 from lakeshore.functions.project.bundle import Bundle
@@ -64,6 +65,8 @@ class CallCollector(Collector):
         super().__init__(hidden, table, _NothingHeld(), self.own.origins)
         self._roots = roots
         self._variables |= roots
+        own = {id(getattr(sys, name)): Call(getattr, (sys, name)) for name in ("modules", "path")}
+        self._variables |= {name: own[id(each)] for name, each in self._variables.items() if id(each) in own}
 
     def _want_held(self, name: str, placeholder: Placeholder, limit: float) -> None:
         if limit == math.inf:

@@ -36,11 +36,11 @@ def ingest(n):
     assert (n_crashes(notebook), times_run(notebook, 0)) == (1, 1)
 
 
-def test_a_connection_without_a_commit_is_named_and_leaves_no_lock(notebook):
+def test_a_connection_without_a_commit_fails_the_job_and_leaves_no_lock(notebook):
     add = "x = x.connect()\ndef add(a): x.exec_driver_sql(f'insert into t values ({a})')"
     notebook.enter({}, TABLE + ENGINE + add)
-    notebook.call("add(1)")
-    assert "Call `commit()` in the job" in notebook.log()
+    failed = notebook.kernel.run("%%lakeshore submit p --retries 0 -q -w 60\nadd(1)")
+    assert "Call `commit()` in the job" in failed.text
     notebook.ok("add(2)", "x.commit()")
     assert notebook.kernel.value("sorted(x.exec_driver_sql('select a from t').scalars())") == [2, 7, 8]
 

@@ -27,20 +27,21 @@ def test_an_imported_list_of_the_process_is_the_jobs_own(notebook):
 
 
 @pytest.mark.parametrize("way", ["run", "process"])
-def test_a_change_to_the_client_of_a_package_is_named_but_its_use_is_not(notebook, way):
+def test_a_change_to_the_client_of_a_package_is_refused_but_its_use_is_not(notebook, way):
     notebook.enter({f"lab/{way}_api.py": API}, f"from lab import {way}_api as api", "api.ask()")
     assert "_api.client" not in shown_by(notebook, way, "api.ask()")
     notebook.ok(f"api.client.headers['Authorization'] = {TYPED}")
-    assert f"lab.{way}_api.client" in shown_by(notebook, way, "api.ask()")
+    refused = notebook.kernel.run(f"{HEADERS[way]}\napi.ask()")
+    assert refused.error == "CaptureError" and f"lab.{way}_api.client" in refused.text
     assert_no_key_is_stored(notebook)
 
 
-def test_the_environment_as_an_argument_is_a_copy(tmp_path):
+def test_the_environment_as_an_argument_is_the_jobs_own(tmp_path):
     with notebook_with_workers(tmp_path) as notebook:
         notebook.enter({}, "def check(given): return given is os.environ, 'OPENAI_API_KEY' in given")
-        shown = shown_by(notebook, "process", "check(os.environ)")
-        assert notebook.kernel.value("value") == (False, True)
-        assert "stores a copy of `os.environ`" in shown
+        shown_by(notebook, "process", "check(os.environ)")
+        assert notebook.kernel.value("value") == (True, True)
+        assert_no_key_is_stored(notebook)
 
 
 def test_the_jobs_of_a_sweep_draw_different_numbers(notebook):

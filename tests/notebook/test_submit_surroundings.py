@@ -163,13 +163,12 @@ def late():
     assert "lakeshore:" not in log(kernel)
 
 
-def test_a_setting_that_cannot_be_sent_gives_a_note(kernel):
+def test_a_setting_that_uses_what_cannot_be_sent_is_refused(kernel):
     seen = kernel.run("""import numpy, threading
 lock = (n for n in ())
 with numpy.printoptions(formatter={'int': lambda x: str(lock)}):
     job = q.submit(thunk(lambda: int(numpy.power(2, 3))))""")
-    assert "NumPy settings" in seen.text
-    assert result(kernel) == 8
+    assert seen.error == "CaptureError" and "generator" in seen.text
 
 
 def test_set_up_statements_and_plug_ins_are_repeated(start, tmp_path):
