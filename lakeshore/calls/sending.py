@@ -353,7 +353,7 @@ class _Calls:
 
     def _uses_once(self, names: Iterable[str]) -> bool:
         probes = filter(None, map(self._collector.packer.probes.get, names))
-        return any("once" in identifiers(each.__code__) for probe in probes for each in probe.functions)
+        return any("once" in identifiers(code) for probe in probes for code in probe.codes)
 
     def _stored(self, value: object, records: Iterable[StoredRecord], *, is_shared: bool) -> _Stored:
         split = self._split

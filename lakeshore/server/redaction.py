@@ -54,7 +54,10 @@ def _redacted(data: bytes) -> bytes:
 def _hide_variables(fields: Any) -> bool:
     """Remove the values of the environment variables from an envelope. Return whether it had any."""
     match fields:
-        case {"fn": {"project": {"surroundings": dict(found)}}, "cfg": dict()} if found.get("variables"):
+        case {
+            "fn": {"parcel": {"environment": dict(found)}} | {"project": {"surroundings": dict(found)}},
+            "cfg": dict(),
+        } if found.get("variables"):
             found["variables"] = b""
             return True
         case {"cfg": {"process": _}, "kwargs": bytes(kwargs)}:

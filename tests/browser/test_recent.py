@@ -18,8 +18,8 @@ from lakeshore import SyncQueue, run_worker
 shell = get_ipython()
 shell.run_line_magic("load_ext", "lakeshore")
 shell.run_line_magic("lakeshore", "plane recent.sqlite")
-cell = "answer = 6 * 7\\nz = '{EVIL}'\\nprint('all done')"
-shell.run_cell_magic("lakeshore", "submit gpu -q --name kept", cell)
+cell = "answer = 6 * 7\\nprint('all done')"
+shell.run_cell_magic("lakeshore", "submit gpu -q --name '{EVIL}'", cell)
 run_worker(SyncQueue("gpu"), once=True)
 shell.run_cell_magic("lakeshore", "submit gpu -q", "def fit(x): return x\\n[fit(x) for x in range(3)]")
 """
@@ -44,7 +44,7 @@ def test_the_next_morning(lab: Front) -> None:
     rows = output.locator(".lakeshore-entry")
     expect(rows).to_have_count(2)
     sweep, cell = rows.nth(0), rows.nth(1)
-    expect(cell).to_contain_text(EVIL[:20])
+    expect(cell).to_contain_text(EVIL)
     expect(output.locator(".lakeshore-recent")).to_contain_text("%lakeshore worker start gpu")
     cell.get_by_role("button", name="Load").press("Enter")
     expect(cell).to_contain_text("loaded answer")
