@@ -78,6 +78,7 @@ def test_the_names_of_columns_and_controls_stay_in_view(front):
 TRAINING = """
 def fit(n):
     try:
+        open(f"{FOLDER}/began-{n}", "w").close()
         for epoch in range(100):
             yield {"epoch": epoch, "sample": PIL.Image.new("L", (epoch + 1, 8))}
         while True:
@@ -87,8 +88,8 @@ def fit(n):
 """
 
 
-def test_the_interrupt_buttons_keep_the_results_of_a_job_and_of_one_row(front):
-    front.execute(f"%load_ext lakeshore\nimport PIL.Image\n{TRAINING}")
+def test_the_interrupt_buttons_keep_the_results_of_a_job_and_of_one_row(front, tmp_path):
+    front.execute(f"%load_ext lakeshore\nimport PIL.Image\nFOLDER = {str(tmp_path)!r}\n{TRAINING}")
     job = front.cell("%%lakeshore submit fits\njob = fit(0)")
     waiting = job.locator(".lakeshore-view:has(.lk-unstarted)")
     assert wait_until(waiting.bounding_box)["height"] < 150, "a queued job reserves an empty box"
@@ -109,6 +110,7 @@ def test_the_interrupt_buttons_keep_the_results_of_a_job_and_of_one_row(front):
         # A live panel replaces its rows, and an element that has just been replaced has no box.
         stop, row = (wait_until(each.last.bounding_box) for each in (stops, rows))
         assert abs(stop["y"] - row["y"]) < 8
+        wait_until(lambda: (tmp_path / "began-1").exists() and (tmp_path / "began-2").exists())
         stops.last.click()
         expect(rows.last).to_contain_text("kept model 2")
         expect(rows.first).to_contain_text("running")
