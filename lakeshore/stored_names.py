@@ -87,6 +87,7 @@ MOVES: Final = (
     Move("functions.separate", "stored_loaders", "load_container member"),
     Move("functions.columns", "integrations.numpy.functions", "fill_objects"),
     Move("functions.reducers", "integrations.torch.functions", "make_tensor"),
+    Move("functions.thunk", "functions.options", "Options"),
     Move("patching", "base.patching", "_Mark"),
     Move("worker.patches", "worker.patches.ipython", "_clear"),
     Move("worker.patches", "worker.patches.streams", "OutputStream"),

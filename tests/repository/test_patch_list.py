@@ -45,11 +45,12 @@ def replaced():
     return sorted({key[1] for key in keys if original(key) is not now.get(key)})
 
 # The task is sent by value, and must run in this process, so it finds this function through a library.
-json.replaced = replaced
+import math
+math.replaced = replaced
 before = functions()
 
 def task():
-    return json.replaced()
+    return math.replaced()
 
 import lakeshore, lakeshore.joblib
 found = {"imported": replaced()}

@@ -4,6 +4,7 @@ import contextlib
 import threading
 import uuid
 from dataclasses import replace
+from types import FunctionType
 
 import pytest
 from support import postgres_server
@@ -58,7 +59,7 @@ def late_import():
 
 
 def by_value(fn):
-    return thunk(fn).with_options(transport="pickle")
+    return thunk(FunctionType(fn.__code__, {"__name__": "__main__"}))
 
 
 def older(**changes):

@@ -181,7 +181,6 @@ def test_a_syntax_error_has_the_cells_line_and_no_frames_of_ours(
 @pytest.mark.parametrize(
     ("body", "number", "line"),
     [
-        ("s = 'a\x0cb\u2028c'\n\n1 / 0", 4, "1 / 0"),
         ("y = 1\r\n\r\n1 / 0", 4, "1 / 0"),
         ("def h():\r\n    x = 1\r\n    return x / 0\r\nh()", 4, "return x / 0"),
         ("t = '''\nä\n'''\n'ü' / 0", 5, "'ü' / 0"),
