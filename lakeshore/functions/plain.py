@@ -36,7 +36,7 @@ _INSPECTS: Final = frozenset({"__subclasses__", "get_type_hints", "getmodule", "
 _OF_SYS: Final = frozenset({("sys", "argv"), ("sys", "modules"), ("sys", "path")})
 _HAVE_SETTINGS: Final = frozenset({"decimal", "logging", "warnings"})
 _IGNORE_VARIABLES: Final = frozenset(
-    {"", "__main__", "builtins", "cloudpickle", "lakeshore", "math", "types"}
+    {"", "__main__", "builtins", "cloudpickle", "functools", "lakeshore", "math", "types"}
 )
 _CONTAINERS: Final = (dict, list, tuple)
 
