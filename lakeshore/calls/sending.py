@@ -77,6 +77,7 @@ _SHARED_BYTES: Final = 2048
 _SINGLE_BYTES: Final = 32 * 1024
 """The same for a part of one job, for which content costs another transaction."""
 _IPYTHON_LINE: Final = re.compile(r"^([ \t]*)([\w, ]+=[ \t]*)?(%+[a-z]|!(?!=)).*", re.MULTILINE)
+_RUN_MAGICS: Final = frozenset({"getoutput", "run_cell_magic", "run_line_magic", "system"})
 _MODULES: Final = Label("your modules")
 _of_pools: Final[dict[str, dict[str, Any]]] = {}
 
@@ -242,6 +243,14 @@ class _Calls:
             if Kind.VARIABLE.includes(name):
                 has_it = (call for call, own in zip(calls, self._places, strict=True) if name in own.values())
                 raise self._refusal(next(has_it, calls[0]), name)
+        for function in collector.functions():
+            words = identifiers(function.__code__)
+            if "get_ipython" in words and not _RUN_MAGICS.isdisjoint(words):
+                raise CaptureError(
+                    f"{function.__name__}() uses a magic or `!`, which a submitted function cannot. Use "
+                    "runpy.run_path for a script and subprocess.run for a program, or use %%lakeshore run, "
+                    "which also has --grid."
+                )
         if is_far:
             check_far_clients(packer, set(filter(Kind.VARIABLE.includes, collector.firm)))
         transport.warn_of_undefined(collector.functions())

@@ -331,11 +331,6 @@ def explain(
     if isinstance(culprit, ModuleType) and culprit.__name__ == "__main__":
         what = "__main__, which is the whole notebook or script"
         fix = "Refer to the individual names that you need instead of the whole module."
-    if name.name == "get_ipython":  # IPython has written this name, in place of a magic or of `!`
-        fix = (
-            "A submitted function cannot use a magic or `!`. Use runpy.run_path for a script and "
-            "subprocess.run for a program, or use %%lakeshore run, which also has --grid."
-        )
     user = "" if name.user is None or inner_function(fn) is name.user else f" (in {name.user.__qualname__}())"
     line = line_of(name)
     part = f", in which {(name.name + path)!r} is a {type_name(culprit)}" if path else ""

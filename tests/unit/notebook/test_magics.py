@@ -476,7 +476,7 @@ def test_a_worker_whose_own_thread_blocks_is_abandoned(nb: Notebook) -> None:
     blocked, release = os.pipe()
     try:
         # A buffered read consumes the first byte and blocks for the second one, all inside one C call.
-        nb("def block(fd):\n    open(fd, 'rb', closefd=False).read(2)")
+        nb.names["block"] = lambda fd: open(fd, "rb", closefd=False).read(2)  # noqa: SIM115
         os.write(release, b"x")
         nb(f"import lakeshore\njob = lakeshore.SyncQueue('gpu').submit(lakeshore.thunk(block, {blocked}))")
         id = nb.names["job"]

@@ -270,8 +270,8 @@ def test_what_is_displayed_as_markdown_is_read_in_the_log(nb: Notebook) -> None:
     nb(
         "%%lakeshore submit gpu --quiet\n"
         "from IPython.display import HTML, Markdown, Math, display\n"
-        "display(Markdown('# head'), Math('x^2'), HTML('<b>bold</b>'))\n"
-        "done = True\n"
+        "def show(): display(Markdown('# head'), Math('x^2'), HTML('<b>bold</b>'))\n"
+        "show()\n"
     )
     nb.drain()
     said = str(nb("%lakeshore logs _lakeshore"))

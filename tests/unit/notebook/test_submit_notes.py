@@ -125,7 +125,7 @@ def test_the_proposed_size_is_enough(nb):
 def test_the_limit_counts_arguments_too(nb):
     nb("table = bytes(3 * 2**20)\ndef fit(data): return len(data)")
     text = nb.refused(f"{SUBMIT} --max-size 2M\nfit(table)")
-    assert re.search(r"2.0 MiB.*data.* \(3.0 MiB\).* --max-size 4M", text)
+    assert re.search(r"3.0 MiB.*limit of 2.0 MiB.* --max-size 4M", text)
 
 
 def test_no_size_is_proposed_over_the_limit_of_a_job(nb, monkeypatch):
