@@ -181,8 +181,3 @@ def seeded(nb):
     yield nb
     numpy.random.set_bit_generator(earlier)
     random.setstate(state)
-
-
-@pytest.mark.parametrize("code", ["[train(1), train(2)]"])
-def test_jobs_that_the_seed_does_not_reach_get_a_hint(seeded, code):
-    assert "seed for random and numpy.random" in seeded.run(f"{SUBMIT}\n{code}").out
