@@ -119,6 +119,19 @@ def closure_variables(code: CodeType) -> tuple[str, ...]:
     return code.co_freevars
 
 
+def own_identifiers(code: CodeType) -> tuple[str, ...]:
+    """Like `identifiers`, without the code within it."""
+    return code.co_names
+
+
+def returning(box: list[Any], like: CodeType) -> CodeType:
+    """Return code that accepts any arguments, returns the item of `box`, and fits the closure of `like`."""
+    cells = ", ".join(f"v{n}" for n in range(len(like.co_freevars)))
+    make = eval(f"lambda {cells}: lambda *_, **__: ['box', {cells}][0][0]")  # noqa: S307 - no input
+    stub: CodeType = make(*like.co_freevars).__code__
+    return stub.replace(co_consts=tuple(box if each == "box" else each for each in stub.co_consts))
+
+
 def identifiers(code: CodeType) -> frozenset[str]:
     """Return the names of all globals, attributes and imports in code and the code within it."""
     return frozenset(name for each in all_codes(code) for name in each.co_names)

@@ -24,6 +24,7 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import wire
+from lakeshore.analysis.bytecode import own_identifiers
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.calls.earlier_settings import Surroundings, read
 from lakeshore.cells import generators
@@ -256,7 +257,8 @@ class _Rest:
             source = self._sent.source if self._sent else file.read_bytes() if file.is_file() else b""
             code = compile(source, file, "exec", dont_inherit=True)
             is_open = b"import *" in source and not attribute.startswith("_")
-            if attribute in ("__all__", *code.co_names) or is_open:  # libraries ask all modules for names
+            # Libraries ask all modules for names.
+            if attribute in ("__all__", *own_identifiers(code)) or is_open:
                 del names["__getattr__"]
                 sent = {key: value for key, value in names.items() if key != "__doc__"}
                 try:

@@ -14,7 +14,7 @@ from pathlib import PurePath
 from types import FunctionType, GeneratorType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
-from lakeshore.analysis.bytecode import nested_codes
+from lakeshore.analysis.bytecode import nested_codes, own_identifiers
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import (
     is_own,
@@ -227,7 +227,7 @@ def _is_unused_key(place: Place) -> bool:
     ):
         return False
     codes = (code for each in recorded_origins().values() if each.code for code in nested_codes(each.code))
-    is_named = any(place.path in code.co_names for code in codes)
+    is_named = any(place.path in own_identifiers(code) for code in codes)
     return not is_named and place.path not in unobserved.uses_so_far(()).mentioned
 
 

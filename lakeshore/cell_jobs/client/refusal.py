@@ -72,7 +72,7 @@ class _Job:
         left = self._collector.codes.union(*map(bytecode.nested_codes, tops))
         while reached := {code for code in left if not given.isdisjoint(keys_of(code))}:
             left -= reached
-            given.update(*(code.co_names for code in reached))
+            given.update(*map(bytecode.own_identifiers, reached))
         return given
 
     @functools.cached_property

@@ -11,6 +11,7 @@ from collections.abc import Container, Iterable, Iterator
 from types import FunctionType
 from typing import Any, Final
 
+from lakeshore.analysis.bytecode import returning
 from lakeshore.analysis.caches import items_in
 from lakeshore.analysis.modules import is_own, is_users_definition
 from lakeshore.analysis.parts import CACHED_FUNCTION
@@ -90,15 +91,10 @@ def refill(cached: Any, entries: tuple[Entry, ...]) -> None:
     function = cached.__wrapped__
     code = function.__code__
     result: list[Any] = [None]
-    cells = ", ".join(f"v{n}" for n in range(len(code.co_freevars)))  # the closure must fit
-    stub = eval(f"lambda {cells}: lambda *_, **__: ['result', {cells}][0][0]")  # noqa: S307 - no input
-    stub = stub(*code.co_freevars).__code__
     own = list(_entries_in(cached))  # those of the earlier cells of this process
     cached.cache_clear()
     try:
-        function.__code__ = stub.replace(
-            co_consts=tuple(result if c == "result" else c for c in stub.co_consts)
-        )
+        function.__code__ = returning(result, like=code)
         for index, (arguments, keywords, result[0]) in enumerate((*entries, *own)):
             if index < len(entries) or cached.cache_info().currsize != cached.cache_info().maxsize:
                 cached(*arguments, **dict(keywords))

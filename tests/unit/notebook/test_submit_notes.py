@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import re
 
 import pytest
@@ -169,15 +168,3 @@ def test_an_id_as_an_argument_gets_a_hint(nb):
     nb(f"{SUBMIT}\nfinal = train(1)")
     out = nb.run(f"{SUBMIT}\ntrain(final)").out
     assert f"job id {nb.names['final']!r}" in out and "result_of(ID)" in out
-
-
-@pytest.fixture
-def seeded(nb):
-    """A notebook that has seeded two generators. Their states are restored afterwards."""
-    numpy = pytest.importorskip("numpy")
-    earlier, state = numpy.random.get_bit_generator(), random.getstate()
-    numpy.random.set_bit_generator(numpy.random.MT19937())
-    nb("import random, numpy as np\nrandom.seed(11)\nnp.random.seed(5)\nrandom.random()")
-    yield nb
-    numpy.random.set_bit_generator(earlier)
-    random.setstate(state)
