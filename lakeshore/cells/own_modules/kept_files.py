@@ -33,6 +33,11 @@ class _Import:
     def __init__(self) -> None:
         self._created: set[Path] = set()
         self._diverted: list[tuple[Any, str]] = []
+        self._opened: dict[int | None, str] = {}
+
+    def _path(self, given: Any, keywords: dict[str, Any]) -> str:
+        """Return the full path. `rmtree` names the files within a directory by that one's descriptor."""
+        return absolute(Path(self._opened.get(keywords.get("dir_fd"), ""), os.fsdecode(given)))
 
     def _is_kept(self, given: Any) -> bool:
         if isinstance(given, int):
@@ -56,8 +61,11 @@ class _Import:
         return opened
 
     def open_descriptor(self, original: Any, path: Any, flags: int, *args: Any, **keywords: Any) -> Any:
-        is_taken = flags & (os.O_CREAT | os.O_TRUNC) and self._is_taken(path)
-        return original(path, flags & ~os.O_TRUNC if is_taken else flags, *args, **keywords)
+        full = self._path(path, keywords)
+        is_taken = flags & (os.O_CREAT | os.O_TRUNC) and self._is_taken(full)
+        descriptor = original(path, flags & ~os.O_TRUNC if is_taken else flags, *args, **keywords)
+        self._opened[descriptor] = full
+        return descriptor
 
     def mkdir(self, original: Any, path: Any, *args: Any, **keywords: Any) -> Any:
         return None if self._is_taken(path) else original(path, *args, **keywords)
@@ -66,8 +74,8 @@ class _Import:
         return None if self._is_taken(dst) else original(src, dst, *args, **keywords)
 
     def remove(self, original: Any, path: Any, *args: Any, **keywords: Any) -> Any:
-        with replaced(_thread, running=None):  # `rmtree` names the files within a directory by a descriptor
-            return None if self._is_kept(path) else original(path, *args, **keywords)
+        is_kept = not isinstance(path, int) and self._is_kept(self._path(path, keywords))
+        return None if is_kept else original(path, *args, **keywords)
 
     def rename(self, original: Any, src: Any, dst: Any, **keywords: Any) -> None:
         if self._is_kept(src):
