@@ -98,6 +98,7 @@ class ResultApplier:
         touched.update(applied.assigned, ending.get("descriptions", ()))
         changes = {name: LastChange(self._id, name in read) for name in touched}
         light.note_job(applied.assigned, changes)
+        self._session.unloaded.note_assigned(applied.assigned)
         return applied
 
 
