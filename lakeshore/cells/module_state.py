@@ -11,10 +11,10 @@ import os
 import re
 import sys
 from pathlib import PurePath
-from types import FunctionType, GeneratorType, ModuleType, SimpleNamespace
+from types import CellType, FunctionType, GeneratorType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
-from lakeshore.analysis.bytecode import nested_codes, own_identifiers
+from lakeshore.analysis.bytecode import is_function, nested_codes, own_identifiers
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.modules import (
     is_own,
@@ -194,7 +194,7 @@ def _stays(origin: Origin, place: Place, *, is_near: bool) -> bool:
     is_far_package = not is_near and is_editable(origin.name)
     if is_far_package and not origin.is_changed(place) and not guesses.may_be_sent(origin, place):
         return True  # the other machine has its own installation, with its own paths and credentials
-    if _is_unused_key(place):
+    if _is_unused_key(origin, place):
         return True
     items = [place.value]
     if is_of_function:
@@ -218,17 +218,15 @@ def _is_before_reload(value: Any) -> bool:
     return is_reloaded and vars(sys.modules[value.__module__]).get(value.__qualname__) is not value
 
 
-def _is_unused_key(place: Place) -> bool:
-    """Return whether a global may be a credential, and no function or cell names it. It is never stored."""
-    if (
-        type(place.value) is not str
-        or "." in place.path
-        or not is_possible_credential(place.path, place.value)
-    ):
+def _is_unused_key(origin: Origin, place: Place) -> bool:
+    """Return whether a place may have a credential from the import, and no function or cell names it."""
+    name = place.path.rpartition(".")[2]
+    is_of_function = name.startswith("__") or type(place.owner) is CellType  # which uses it without a name
+    if is_of_function or not is_possible_credential(place.path, place.value):
         return False
     codes = (code for each in recorded_origins().values() if each.code for code in nested_codes(each.code))
-    is_named = any(place.path in own_identifiers(code) for code in codes)
-    return not is_named and place.path not in unobserved.uses_so_far(()).mentioned
+    is_named = any(name in own_identifiers(code) for code in filter(is_function, codes))
+    return not (is_named or unobserved.is_mentioned(name) or origin.is_changed(place))
 
 
 def _is_of_machine(value: object) -> bool:

@@ -142,13 +142,25 @@ def test_a_deleted_global_is_gone_in_the_job(nb):
     assert nb.call("read()") == [False, True, False]
 
 
-def test_a_key_of_a_module_is_stored_only_if_code_names_it(nb):
-    source = "import os\nNAME = 'a-sent-' + 'name'\nAPI_KEY = open('key').read()"
-    secret = os.urandom(8).hex()
-    nb.enter({"site_config.py": source, "key": secret}, "import site_config as c")
-    nb.ok("def name(): return c.NAME")
-    assert nb.call("name()") == "a-sent-name"
-    assert_not_stored(nb.kernel.home, secret, control="a-sent-name")
+CONFIG = """
+NAME = 'a-sent-' + 'name'
+API_KEY, *_words = open('key').read().split()
+DB = dict(host='lab', password=_words.pop())
+class Mail:
+    password = _words.pop()
+SERVICE = dict(api_key=API_KEY, rate=0.1)
+"""
+
+
+def test_a_credential_of_a_module_is_stored_only_if_code_names_it(nb):
+    secrets = [os.urandom(8).hex(), "swordfish", "tulipbulb"]
+    nb.enter({"site_config.py": CONFIG, "key": " ".join(secrets)}, "import site_config as c")
+    nb.ok("c.SERVICE['rate'] = 0.2", "def name(): return c.NAME, c.SERVICE['rate']")
+    assert nb.call("name()") == ("a-sent-name", 0.2)
+    assert_not_stored(nb.kernel.home, *secrets, control="a-sent-name")
+    nb.ok("def words(): return c.DB['password'], c.Mail.password", "steps = [words]")
+    nb.write({"key": "edited since then"})
+    assert nb.call("steps[0]()") == ("tulipbulb", "swordfish")
 
 
 def test_a_module_from_before_the_extension_gets_what_earlier_cells_have_used(tmp_path, home):

@@ -45,6 +45,12 @@ def uses_so_far(sources: Iterable[bytes]) -> Uses:
     return _uses_of(_history() or (_script(),), tuple(sources))
 
 
+def is_mentioned(name: str) -> bool:
+    """Return whether any cell or the script reads a name, even in a function that nothing has called."""
+    sources = map(_read, _history() or (_script(),))
+    return any(name in uses.mentioned for each in sources for uses in (each.top, *each.definitions.values()))
+
+
 @functools.lru_cache(maxsize=4)
 def _uses_of(cells: tuple[str, ...], sources: tuple[str | bytes, ...]) -> Uses:
     uses = Uses()
