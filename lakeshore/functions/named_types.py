@@ -26,31 +26,25 @@ _VARIANCES: Final = ("covariant", "contravariant", "infer_variance")
 
 
 class NamedTypes:
-    """Reduces the instances of the classes in `KINDS` for one pickler.
+    """Reduces the instances of the classes in `KINDS` for one pickler."""
 
-    Parameters
-    ----------
-    is_for_variables : bool
-        See `Pickler.is_for_variables`.
-    """
-
-    def __init__(self, *, is_for_variables: bool) -> None:
-        self._is_for_variables = is_for_variables
+    def __init__(self) -> None:
         # The pickler only recognizes a cycle through an evaluator if it gets the same one each time.
         self._fixed: dict[FunctionType, Callable[..., object]] = {}
 
-    def reduce(self, obj: Any) -> Any:
-        """Return the reduction of an object: its name if a library exports it, and otherwise its parts."""
+    def reduce(self, obj: Any, *, is_local: bool) -> Any:
+        """Return the reduction of an object: its name if a library exports it, and otherwise its parts.
+
+        If it `is_local`, the pickle takes the code of its module along, instead of naming that module.
+        """
         kind: Any = type(obj)
         if kind is typing.ForwardRef:
             return _reduce_forward_reference(obj)
         if kind is typing.ParamSpecArgs or kind is typing.ParamSpecKwargs:
             return getattr, (obj.__origin__, "args" if kind is typing.ParamSpecArgs else "kwargs")
-        is_installed = names_installed_module(obj.__module__)
-        can_import = is_installed or self._is_for_variables
-        if kind is typing.TypeVar and can_import and engine._lookup_module_and_qualname(obj, obj.__name__):
+        if kind is typing.TypeVar and not is_local and engine._lookup_module_and_qualname(obj, obj.__name__):
             return NotImplemented
-        if is_installed and _is_exported(obj):
+        if not is_local and names_installed_module(obj.__module__) and _is_exported(obj):
             return obj.__name__
         if kind is typing.NewType:
             return kind, (obj.__name__, obj.__supertype__)

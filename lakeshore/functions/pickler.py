@@ -180,7 +180,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._of_managers: set[int] = set()  # the generator functions of context managers
         self._cells: dict[int, tuple[CellType, CellType]] = {}
         self._accepted: dict[int, _Rules] = {}  # by `id`, as a class may be unhashable
-        self._named_types = named_types.NamedTypes(is_for_variables=self.is_for_variables)
+        self._named_types = named_types.NamedTypes()
         self._label = label
         self._files: dict[str, str] = {}
         self._local_modules = {"__main__": False, "builtins": False, engine.__name__: False}
@@ -243,7 +243,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             if kind is lazy_imports.LAZY_IMPORT:
                 return self._reduce_lazy_import(obj)
             if type(kind) is type and kind in named_types.KINDS:
-                return self._named_types.reduce(obj)
+                return self._named_types.reduce(obj, is_local=self._is_local(obj))
             if isinstance(obj, BodyWrapper):
                 is_named = by_reference(cast("Callable[..., Any]", obj)) is not None
                 return NotImplemented if is_named else obj.by_parts()

@@ -20,8 +20,9 @@ def fetch(notebook, name):
 
 
 NET = """
-import dataclasses, enum, functools, threading
+import dataclasses, enum, functools, threading, typing
 registry = {}
+AnyNet = typing.TypeVar("AnyNet", bound="Net")
 class Mode(enum.Enum):
     EXACT = 1
 @dataclasses.dataclass
@@ -41,7 +42,7 @@ class Net(Base):
     sizes = [1]
     def __init__(self):
         self.layer, self.mode = Layer(3), Mode.EXACT
-    def predict(self, x, shift=0):
+    def predict(self: AnyNet, x, shift=0):
         assert self.mode is Mode.EXACT and isinstance(self.layer, Layer)
         return self.layer.weight * scale(x) * self.sizes[0] + self.bias + shift
 def train():
