@@ -4,12 +4,13 @@ from __future__ import annotations
 import __future__
 
 import ast
+import contextlib
 import dis
 import functools
 import inspect
 import linecache
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import CellType, CodeType, FrameType, FunctionType
 from typing import Any, Final, NamedTuple
 
@@ -19,6 +20,7 @@ from lakeshore.analysis.syntax import first_line_of, parsed
 from lakeshore.analysis.tree_copies import copy_of
 
 _FUTURES: Final = __future__.annotations.compiler_flag
+_LOCALS: Final = "__lakeshore_locals__"
 
 
 class Definition(NamedTuple):
@@ -145,7 +147,9 @@ def compile_copy(
     captured = ", ".join((*code.co_cellvars, *code.co_freevars))
     declaration = f"nonlocal {', '.join(shared)}" if shared else "pass"
     assignment = f"[{', '.join(variables)}] = {slot}" if variables else "pass"
-    start = f"{declaration}\n{assignment}\n{slot} = lambda: ({captured})\nwith {releasing}: pass"
+    shares_locals = sys.version_info < (3, 13) and not {"locals", "vars"}.isdisjoint(code.co_names)
+    kept = f"*, {_LOCALS}=__import__('sys')._getframe().f_locals" if shares_locals else ""
+    start = f"{declaration}\n{assignment}\n{slot} = lambda {kept}: ({captured})\nwith {releasing}: pass"
     body: Any = on_first_line(start, code)
     body[-1].body = statements
     return compile_with(definition, body, shared)
@@ -205,6 +209,22 @@ def captured_in(elements: list[ast.expr], clauses: list[ast.comprehension]) -> t
     if compiled is None:  # the user gets the error from the original
         return ()
     return next(nested_codes(compiled)).co_cellvars
+
+
+@contextlib.contextmanager
+def keeping_locals(slots: Iterable[object]) -> Iterator[None]:
+    """Undo what `locals_of` does to the frames of running copies, given the values of their slots.
+
+    Before Python 3.13, it overwrites the very dict that the function may have got from ``locals()``.
+    """
+    defaults = (each.__kwdefaults__ or {} for each in slots if type(each) is FunctionType)
+    kept = [(each[_LOCALS], dict(each[_LOCALS])) for each in defaults if _LOCALS in each]
+    try:
+        yield
+    finally:
+        for live, before in kept:
+            live.clear()
+            live.update(before)
 
 
 def locals_of(frame: FrameType, without: Collection[str] = ()) -> dict[str, Any]:

@@ -115,7 +115,8 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
         loops = [flow.held[slot.key] for slot in slots if slot.kind == "loop"]
         if loops:
             check_names(body.rewritten.original, function_copies.cells_of(flow.held[body.cells_key]))
-        _add_locals(position, frames[body], flow.held[body.cells_key], loops)
+        with function_copies.keeping_locals(flow.held.values()):
+            _add_locals(position, frames[body], flow.held[body.cells_key], loops)
     return position
 
 

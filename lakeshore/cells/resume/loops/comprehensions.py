@@ -66,10 +66,11 @@ class Comprehension(Loop):
         self._names: list[str] = []
         self._hidden: dict[str, Any] = {}
 
-    def note_hidden(self, frame: FrameType, names: list[str]) -> None:
+    def note_hidden(self, frame: FrameType, names: list[str], slots: Iterable[object]) -> None:
         """Record the variables of a function that those of the comprehension will replace in its frame."""
         if _IS_INLINED and names and bytecode.is_function(frame.f_code):
-            variables = function_copies.locals_of(frame)
+            with function_copies.keeping_locals(slots):
+                variables = function_copies.locals_of(frame)
             self._names = names
             self._hidden = {name: variables[name] for name in names if name in variables}
 

@@ -105,7 +105,8 @@ class RunningLoops:
         self, key: int, runs_once: bool, end: int, kind: str, names: str, first: itertools.islice[Any]
     ) -> Any:
         """Begin a comprehension. An outermost one gives the `names` of all variables within it."""
-        self.hold(key, end, Comprehension(kind, first)).note_hidden(sys._getframe(1), names.split())
+        loop = self.hold(key, end, Comprehension(kind, first))
+        loop.note_hidden(sys._getframe(1), names.split(), self._held.values())
         return self.continued(key, runs_once)
 
     def feed(self, key: int, runs_once: bool, end: int, function: object, items: Any) -> Any:

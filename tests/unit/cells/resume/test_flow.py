@@ -153,6 +153,18 @@ def test_a_function_whose_source_has_changed_runs_as_it_was_defined():
     assert Attempt(names).run("x = fit()").names["x"] == 1
 
 
+@pytest.mark.parametrize("last", range(1, 7))
+def test_a_snapshot_does_not_change_the_result_of_locals(last):
+    names = fresh(
+        "def fit(lr):\n    config = locals()\n    lr = 0\n    for i in range(4):\n"
+        "        steps = [abs(lr) for lr in range(2)]\n    return config"
+    )
+    saved = Attempt(names, last).run("x = fit(0.1)").saved
+    attempt = Attempt(fresh())
+    attempt.restore(*saved)
+    assert attempt.run("x = fit(0.1)").names["x"] == {"lr": 0.1}
+
+
 def test_a_function_keeps_its_name_locals_and_recursion():
     names = fresh(
         "def walk(n, *rest, **more):\n    for i in range(n):\n        walk(n - 1)\n"
