@@ -162,6 +162,30 @@ def test_a_package_keeps_its_state(notebook, package):
     assert times_run(notebook, 2) == 1
 
 
+HOOKS = """
+SCALE = 1
+class Hook:
+    def begin(self, local, names):
+        self.local, self.names = local, names
+def fit(n, reached):
+    global SCALE
+    SCALE, hook = 1, Hook()
+    hook.begin(locals(), globals())
+    total = 0
+    for step in range(n):
+        reached(step, 3)
+        SCALE += 1
+        total += hook.names["SCALE"] * hook.local["n"]
+    return total, sorted(hook.local), hook.names is globals()
+"""
+
+
+def test_a_callback_keeps_the_namespaces_of_its_caller(notebook):
+    notebook.enter({"hooks.py": HOOKS}, "from hooks import fit")
+    same_as_direct(notebook, "fit(6, reached)")
+    assert times_run(notebook, 0) == 1
+
+
 def test_two_functions_that_share_a_module_resume_in_one_process(notebook):
     fit = "def fit(reached, crash_at):\n for step in range(4):\n  reached(step, crash_at)\n return step"
     notebook.enter({"fitting.py": fit}, CRASH, "from fitting import fit")

@@ -176,11 +176,22 @@ class VariablePickler(Pickler):
         key = id(obj)
         number = self.table.numbers.get(key)
         if number is None:
-            return self.bulks.get(key)
+            return (kind is dict and "__spec__" in obj and self._name_of_globals(obj)) or self.bulks.get(key)
         self.references.append(number)
         if self.table.is_for_save:
             return self.own_numbers.setdefault(number, len(self.own_numbers))
         return number
+
+    def _name_of_globals(self, names: dict[Any, Any]) -> str | None:
+        """Return the reference for a module's own dict, as from `globals`, if the reader has that module."""
+        name = names.get("__name__")
+        if type(name) is not str or name in MAIN_MODULES or namespace_of(sys.modules.get(name)) is not names:
+            return None
+        if is_own(sys.modules[name]):
+            if self.table.copy_class is not None:
+                return None
+            self.modules.add(name)
+        return f"{name}:__dict__"
 
     def reduction(self, obj: Any) -> Any:
         """Return what an object is pickled as, in the form of ``__reduce__``."""
@@ -458,7 +469,7 @@ class VariablePickler(Pickler):
             raise Culprit(f"a {kind.__name__} cannot be sent to another process")
         if self.table.reduce_live is not None and (live := self.table.reduce_live(obj)) is not None:
             return live
-        if named_types.is_own_constant(obj):
+        if named_types.is_own_constant(obj) and self.table.copy_class is None:
             self.modules.add(obj.__module__)
             return rebuild.module_global, (obj.__module__, obj.__name__, kind.__name__)
         is_of_package = names_installed_module(kind.__module__)
@@ -698,6 +709,8 @@ class Probe(VariablePickler):
             return self._seen_again(key, *seen)
         if kind is tuple and len(obj) <= LONG_TUPLE:
             return None
+        if kind is dict and "__spec__" in obj and (name := self._name_of_globals(obj)):
+            return name
         is_long = kind is tuple or kind in ATOMS
         if key not in self._attributes:
             if is_long or not self.table.is_constant(kind):
