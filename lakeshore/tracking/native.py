@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import threading
 from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any, Final
@@ -16,10 +17,11 @@ from lakeshore.base.locks import Lock
 from lakeshore.base.patching import Patches
 from lakeshore.tracking import accesses
 
-_Event = tuple[str, tuple[Any, ...]]
 OVERWRITE: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
 
 _OPENERS: Final = Feature[Patch]("tracking")
+of_thread: Final = threading.local()
+"""Its ``overwrite(open, path)`` stands in for ``open(path)``, where an opener would truncate a file."""
 
 
 def add_opener(target: str, opens: Callable[..., tuple[Any, int]]) -> None:
@@ -30,28 +32,35 @@ def add_opener(target: str, opens: Callable[..., tuple[Any, int]]) -> None:
     """
     module_name, _, name = target.partition(":")
 
-    def describe(*args: Any, **kwargs: Any) -> _Event:
-        path, flags = opens(*args, **kwargs)
-        return "open", (os.fspath(path), None, flags)
+    def replace(original: Any) -> Any:
+        @functools.wraps(original)
+        def replacement(*args: Any, **kwargs: Any) -> Any:
+            overwrite = None
+            with contextlib.suppress(Exception):  # it is given a buffer, or reports a bad argument itself
+                path, flags = opens(*args, **kwargs)
+                accesses.audit("open", (os.fspath(path), None, flags))
+                overwrite = getattr(of_thread, "overwrite", None) if flags == OVERWRITE else None
+
+            def call_with(other: Any) -> Any:
+                keywords = {key: other if each is path else each for key, each in kwargs.items()}
+                return original(*(other if each is path else each for each in args), **keywords)
+
+            return original(*args, **kwargs) if overwrite is None else overwrite(call_with, path)
+
+        return replacement
 
     def patch(patches: Patches, module: ModuleType) -> None:
-        patches.add(lambda: module, name, functools.partial(_before, describe))
+        patches.add(lambda: module, name, replace)
 
     _OPENERS.add(module_name, patch, Needs("record all files that a cell opens", [target]))
 
 
-def _spawn(child: Any, command: str, args: Any = (), *_: Any, **__: Any) -> _Event:
-    return "os.system", ([command, *args],)
-
-
-def _before(describe: Callable[..., _Event], original: Any) -> Any:
-    """Wrap a function. `describe` has the same parameters, and returns the equivalent audit event."""
-
+def _before_spawn(original: Any) -> Any:
     @functools.wraps(original)
-    def replacement(*args: Any, **kwargs: Any) -> Any:
-        with contextlib.suppress(Exception):  # it is given a buffer, or reports an invalid argument itself
-            accesses.audit(*describe(*args, **kwargs))
-        return original(*args, **kwargs)
+    def replacement(child: Any, command: str, args: Any = (), *others: Any, **kwargs: Any) -> Any:
+        with contextlib.suppress(TypeError):  # it reports a bad argument itself
+            accesses.audit("os.system", ([command, *args],))
+        return original(child, command, args or [], *others, **kwargs)
 
     return replacement
 
@@ -71,7 +80,7 @@ def _after_exit(original: Any) -> Any:
 
 def _patch_pexpect(patches: Patches, module: ModuleType) -> None:
     """Patch what runs IPython's ``!command``."""
-    patches.add(lambda: module.spawn, "_spawn", functools.partial(_before, _spawn))
+    patches.add(lambda: module.spawn, "_spawn", _before_spawn)
     patches.add(lambda: module.spawn, "isalive", _after_exit)
 
 

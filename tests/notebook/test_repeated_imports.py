@@ -5,6 +5,7 @@ import contextlib
 import pytest
 from support.submitting import Submitter
 
+from lakeshore.cells.own_modules.kept_files import keeping_files
 from lakeshore.cells.settings import arguments
 
 DESTRUCTIVE = """
@@ -69,6 +70,39 @@ def test_a_repeated_import_changes_no_file(nb, way):
     assert files_in(nb.folder) == before | {"log.txt": "imported\nfit\n", "train.log": "before\nfit\nafter\n"}
     nb.ok(cell(way, "work.clean()"), "work.log.handlers.pop().close()")
     assert not (nb.folder / "out").exists()
+
+
+WRITERS = {
+    "tarfile": "tarfile.open('kept', 'w').close()",
+    "bz2": "bz2.open('kept', 'w').close()",
+    "h5py": "with h5py.File('kept', 'w') as file: file['a'] = [1]\ndel file",
+    "pandas": "pandas.DataFrame({'a': [1]}).to_parquet('kept')",
+    "safetensors.numpy": "import numpy\nsafetensors.numpy.save_file({'a': numpy.ones(1)}, filename='kept')",
+    "torch": "import pathlib\ntorch.save({}, pathlib.Path('kept'))",
+}
+
+
+@pytest.mark.parametrize("library", WRITERS)
+def test_a_repeated_import_keeps_a_file_that_a_library_opens_itself(tmp_path, monkeypatch, library):
+    pytest.importorskip(library)
+    monkeypatch.chdir(tmp_path)
+    source = f"import {library}\n{WRITERS[library]}"
+    with keeping_files():
+        exec(source, {})
+    assert (tmp_path / "kept").stat().st_size > 0
+    (tmp_path / "kept").write_text("of an earlier job")
+    with keeping_files():
+        exec(source, {})
+    assert files_in(tmp_path) == {"kept": "of an earlier job"}
+
+
+def test_a_repeated_import_fails_if_the_jobs_writes_would_be_lost(tmp_path):
+    h5py = pytest.importorskip("h5py")
+    (tmp_path / "kept").write_text("of an earlier job")
+    with pytest.raises(FileExistsError, match="keep it open"), keeping_files():
+        file = h5py.File(tmp_path / "kept", "w")
+    file.close()
+    assert files_in(tmp_path) == {"kept": "of an earlier job"}
 
 
 @pytest.mark.parametrize(

@@ -6,21 +6,18 @@ other jobs. A repeated import therefore changes only what it has created itself,
 
 from __future__ import annotations
 
-import builtins
 import contextlib
-import io
 import os
-import shutil
-import subprocess
+import sys
 import tempfile
 import threading
 import weakref
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType
 from typing import Any, Final
 
 from lakeshore.base.patching import Wrapper, replaced
+from lakeshore.tracking import native
 from lakeshore.tracking.accesses import absolute, is_users_file
 
 _IN_SHELL: Final = 'rm() { :; }; mkdir() { command mkdir -p "$@"; }; ' if os.name == "posix" else ""
@@ -30,7 +27,8 @@ _thread: Final = threading.local()
 class _Import:
     """What one import does to files. Each public method takes the original function and its arguments."""
 
-    def __init__(self) -> None:
+    def __init__(self, ending: contextlib.ExitStack) -> None:
+        self._ending = ending
         self._created: set[Path] = set()
         self._diverted: list[tuple[Any, str]] = []
         self._opened: dict[int | None, str] = {}
@@ -58,6 +56,16 @@ class _Import:
         with tempfile.TemporaryFile() as scratch:
             opened = original(file, mode, *args, **keywords | {"opener": lambda *_: os.dup(scratch.fileno())})
         self._diverted.append((weakref.ref(opened), absolute(file)))
+        return opened
+
+    def overwrite(self, open_natively: Callable[[Any], Any], path: Any) -> Any:
+        if not self._is_taken(path):
+            return open_natively(path)
+        with replaced(_thread, running=None):
+            scratch = self._ending.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
+        other = Path(scratch, "file")
+        opened = open_natively(bytes(other) if type(path) is bytes else str(other))
+        self._ending.callback(_check_closed, opened, path)
         return opened
 
     def open_descriptor(self, original: Any, path: Any, flags: int, *args: Any, **keywords: Any) -> Any:
@@ -101,10 +109,18 @@ class _Import:
                     os.dup2(real.fileno(), opened.fileno(), inheritable=False)
 
 
-_GUARDS: Final[dict[ModuleType, dict[str, Callable[..., Any]]]] = {
-    builtins: {"open": _Import.open},
-    io: {"open": _Import.open},
-    os: {
+def _check_closed(opened: Any, path: Any) -> None:
+    """Compiled code hides its descriptor, so what a job writes to such a file later would be lost."""
+    if getattr(opened, "valid", False):  # as HDF5 calls it
+        raise FileExistsError(f"the import would replace {os.fsdecode(path)}, and keep it open")
+
+
+_GUARDS: Final[dict[str, dict[str, Callable[..., Any]]]] = {
+    "builtins": {"open": _Import.open},
+    "io": {"open": _Import.open},
+    "bz2": {"_builtin_open": _Import.open},  # these two have their own name for `open`
+    "tarfile": {"bltn_open": _Import.open},
+    "os": {
         "open": _Import.open_descriptor,
         "mkdir": _Import.mkdir,
         "system": _Import.command,
@@ -112,16 +128,16 @@ _GUARDS: Final[dict[ModuleType, dict[str, Callable[..., Any]]]] = {
         **dict.fromkeys(("remove", "unlink", "rmdir", "truncate"), _Import.remove),
         **dict.fromkeys(("rename", "replace"), _Import.rename),
     },
-    shutil: {"rmtree": _Import.remove},
-    subprocess: dict.fromkeys(("call", "run"), _Import.command),
+    "shutil": {"rmtree": _Import.remove},
+    "subprocess": dict.fromkeys(("call", "run"), _Import.command),
 }
 
 
 class _Guarded(Wrapper):
     """A module may keep this function, so outside of a repeated import it only calls the original."""
 
-    def __init__(self, module: ModuleType, name: str) -> None:
-        super().__init__(getattr(module, name), f"{module.__name__}:{name}")
+    def __init__(self, module: str, name: str) -> None:
+        super().__init__(getattr(sys.modules[module], name), f"{module}:{name}")
         self._guard = _GUARDS[module][name]
 
     def __call__(self, *args: Any, **keywords: Any) -> Any:
@@ -134,10 +150,13 @@ class _Guarded(Wrapper):
 @contextlib.contextmanager
 def keeping_files() -> Iterator[None]:
     """Guard this thread in the block. An audit hook could only raise errors, and would stay for good."""
-    running = _Import()
     with contextlib.ExitStack() as stack:
+        running = _Import(stack.enter_context(contextlib.ExitStack()))  # it ends after the guards
         stack.callback(running.finish)
+        stack.enter_context(native.reporting())
+        stack.enter_context(replaced(native.of_thread, overwrite=running.overwrite))
         stack.enter_context(replaced(_thread, running=running))
-        for module, guards in _GUARDS.items():
-            stack.enter_context(replaced(module, **{name: _Guarded(module, name) for name in guards}))
+        for module in _GUARDS.keys() & sys.modules.keys():
+            guarded = {name: _Guarded(module, name) for name in _GUARDS[module]}
+            stack.enter_context(replaced(sys.modules[module], **guarded))
         yield
