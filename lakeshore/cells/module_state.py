@@ -10,6 +10,7 @@ import functools
 import os
 import re
 import sys
+from collections.abc import Container
 from pathlib import PurePath
 from types import CellType, FunctionType, GeneratorType, ModuleType, SimpleNamespace
 from typing import Any, Final
@@ -98,8 +99,11 @@ def _changed_parts(origin: Origin, place: Place, can_send: CanSend) -> _Parts | 
         return tuple(
             (kind, (function,)) for kind, function in place.value.items() if can_send((kind, function))
         )
+    if not survives_copying(place.owner, place.value):
+        return None
+    written = unobserved.uses_so_far(()).written
     with leaving_clients():
-        return _parts_of(place.value, can_send, ()) if survives_copying(place.owner, place.value) else None
+        return _parts_of(place.value, can_send, (), written if place.path.split(".")[-1] in written else ())
 
 
 def _table_of(value: Any) -> Any:
@@ -109,8 +113,13 @@ def _table_of(value: Any) -> Any:
     return value if issubclass(kind, dict) else getattr(value, "__dict__", None) if is_plain else None
 
 
-def _parts_of(value: Any, can_send: CanSend, outer: tuple[int, ...]) -> _Parts | None:
-    """Return what can be sent of a dict or an object, such as the settings beside a connection."""
+def _parts_of(
+    value: Any, can_send: CanSend, outer: tuple[int, ...], assigned: Container[str]
+) -> _Parts | None:
+    """Return what can be sent of a dict or an object, such as the settings beside a connection.
+
+    The other process has its own value for the rest, unless the notebook has `assigned` that key.
+    """
     table = _table_of(value)
     if table is None or not can_send(list(table)):
         return None
@@ -120,8 +129,10 @@ def _parts_of(value: Any, can_send: CanSend, outer: tuple[int, ...]) -> _Parts |
             parts.append((key, ()))
         elif can_send(item):
             parts.append((key, () if is_possible_credential(str(key), item) else (item,)))
-        elif (inner := _parts_of(item, can_send, (*outer, id(value)))) is not None:
+        elif (inner := _parts_of(item, can_send, (*outer, id(value)), assigned)) is not None:
             parts.append((key, (None, inner)))
+        elif type(key) in (str, int) and str(key) in assigned:
+            return None
         elif type(item) is GeneratorType or (type(item) is list and any(map(can_send, item))):
             return None  # the change may be in there
         else:

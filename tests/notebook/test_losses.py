@@ -80,6 +80,8 @@ def first(): return next(rows)
 def batch(): return next(batches)
 class Table:
     def __len__(self): return len(db.execute('select * from t').fetchall())
+SOURCES = {'rate': 1}
+def sources(): return len(SOURCES)
 def other(): return 1
 """
 
@@ -148,10 +150,12 @@ def test_a_change_that_cannot_be_sent_is_refused_if_the_job_uses_it(nb, way):
     nb.ok(
         "lost.rows = (n for n in [1]); renamed(); lost.db.execute('insert into t values (1)')",
         "t = lost.Table()",
+        "import socket\nlost.SOURCES['live'] = socket.socket()",
     )
     assert "`lost.rows`" in refusal(nb, way, "lost.first()")
     assert "`lost.batches`" in refusal(nb, way, "renamed()")
     assert "`lost.db`" in refusal(nb, way, "len(t)")
+    assert "`lost.SOURCES`" in refusal(nb, way, "lost.sources()")
     assert result(nb, way, "lost.other()") == 1
 
 

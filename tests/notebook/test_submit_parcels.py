@@ -86,6 +86,12 @@ def test_a_job_gives_the_result_of_the_plain_call(nb, name):
     assert nb.call(call) == nb.kernel.value(call)
 
 
+def test_a_job_cannot_decode_labels_by_another_order_of_their_set(nb):
+    labels = "labels = {f'class {n}' for n in range(30)}\nids = {each: i for i, each in enumerate(labels)}"
+    nb.enter({}, labels, "def decode(id):\n    return list(labels)[id]")
+    assert "the order of `labels`" in nb.kernel.run("%%lakeshore submit q\ndecode(ids['class 0'])").text
+
+
 def test_a_queued_job_ignores_a_later_edit_of_a_submodule(nb):
     cell = "import lab.texts\ndef embed(texts):\n    return [lab.texts.clean(text) for text in texts]"
     nb.enter({"lab/texts.py": "def clean(text):\n    return text\n"}, cell)

@@ -26,7 +26,7 @@ class Uses:
     Attributes
     ----------
     written : set of str
-        The names in the targets of its assignments, such as ``lab`` and ``CFG`` in ``lab.CFG["lr"] = 1``.
+        The names in the targets of its assignments, such as the three of ``lab.CFG["lr"] = 1``.
     """
 
     mentioned: set[str] = field(default_factory=set)
@@ -156,10 +156,12 @@ class _Source:
 
 
 def _names_in(node: ast.expr) -> Iterator[str]:
-    """Yield the names in an expression such as ``lab.CFG["model"].width``, from right to left."""
+    """Yield the names and keys in an expression such as ``lab.CFG["model"].width``, from right to left."""
     while isinstance(node, (ast.Attribute, ast.Subscript)):
         if isinstance(node, ast.Attribute):
             yield node.attr
+        elif isinstance(node.slice, ast.Constant):
+            yield str(node.slice.value)
         node = node.value
     if isinstance(node, ast.Name):
         yield node.id
