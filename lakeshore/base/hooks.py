@@ -1,7 +1,7 @@
 """The functions of higher layers that lower layers call. Each is imported when it is called.
 
 They let a queue start a worker, or a stream display itself in a notebook, without importing the higher layer.
-`lakeshore.hook_targets` has mypy check that each function accepts the calls that are declared here.
+``tests/typing/hook_targets.py`` has mypy check that each function accepts the calls that are declared here.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ LAYERS = {
     11: "calls executor joblib agent daemon magics",
     12: "kernel",
     13: "cli integrations",
-    14: "__init__ hook_targets",
+    14: "__init__",
 }
 """The packages and modules of each level. A dotted name differs from the rest of its package."""
 LEVELS = {package: level for level, packages in LAYERS.items() for package in packages.split()}
@@ -288,7 +288,7 @@ def test_the_rule_of_init_files(source: str, is_allowed: bool) -> None:
 
 
 def test_mypy_checks_the_function_that_each_hook_calls() -> None:
-    targets = ROOT / "lakeshore/hook_targets.py"
+    targets = ROOT / "tests/typing/hook_targets.py"
     imported = {module for _, module in imports(targets)}
     source = "".join(file.read_text("utf-8") for file in ROOT.glob("lakeshore/base/*hooks.py"))
     hooks = re.findall(r'^(\w+).* = _lazy\("(.+)", "(.+)"\)', source, re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Lets mypy check `lakeshore.base.hooks` against the real functions. Nothing imports this module."""
+"""Lets mypy check `lakeshore.base.hooks` against the real functions. It is never run."""
 
 from typing import TYPE_CHECKING
 
