@@ -28,7 +28,7 @@ from lakeshore.analysis.bytecode import own_identifiers
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.calls.earlier_settings import Surroundings, read
 from lakeshore.cells import generators
-from lakeshore.functions import made_classes, pickler, submitter
+from lakeshore.functions import pickler, submitter
 from lakeshore.functions.project import module_origins
 from lakeshore.functions.project.module_places import owners_in, put
 from lakeshore.functions.reference import from_registry
@@ -287,7 +287,7 @@ class _Scope(ChainMap[str, Any]):
 
 def of_job(id: str, module: str, name: str | None, pickled: bytes) -> Any:
     """Return the job's own version of a class in a stored setting, or else a copy."""
-    found = made_classes.by_id.get(id)
+    found = pickler.made_classes.get(id)
     if found is None and name is not None and (module in _needed or module in sys.modules):
         with contextlib.suppress(AttributeError):
             found = operator.attrgetter(name)(importlib.import_module(module))

@@ -13,6 +13,7 @@ from abc import ABCMeta
 from collections.abc import Callable, Iterable, Sequence
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, Final, NamedTuple, Self, cast
+from weakref import WeakValueDictionary
 
 import cloudpickle
 from cloudpickle import cloudpickle as engine
@@ -33,7 +34,6 @@ from lakeshore.functions import (
     capture,
     copies,
     deferred,
-    made_classes,
     markers,
     named_types,
     outlines,
@@ -266,7 +266,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                     raise Culprit(f"a {capture.type_name(obj)} cannot be sent to another process")
                 self._accepted[id(kind)] = _rules_for(kind)
             _, layout, completion, is_compiled_function, may_have_markers = self._accepted[id(kind)]
-            if may_have_markers and (place := self._place_of_marker(obj)) is not None:
+            if may_have_markers and (place := markers.place_of(obj)) is not None:
                 return markers.reduce_marker(obj, place, self._defer)
             if is_compiled_function and (built := self._reduce_built(obj)) is not None:
                 return built
@@ -282,10 +282,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                     return reduce()
             return layout.reduce(obj)
         return super().reducer_override(obj)
-
-    def _place_of_marker(self, obj: object) -> markers.Place | None:
-        """Return where the other process has an object that `markers.may_have_markers`, if it is one."""
-        return markers.place_of(obj)
 
     def _defer(self, function: Callable[..., Any], arguments: tuple[Any, ...]) -> object:
         """Return a part of a reduction that loads as the result of a call."""
@@ -563,6 +559,8 @@ def _import_listed(name: str) -> Any:
 new_module: Final[Callable[[str, dict[str, Any]], ModuleType]] = engine.dynamic_subimport
 make_module = new_module
 """Returns the module for one that a pickle has by value. `lakeshore.calls.earlier` replaces it."""
+made_classes: Final[WeakValueDictionary[object, type]] = WeakValueDictionary()
+"""The latest copy of each class by cloudpickle's id, for the settings of a call that 0.6.0 has stored."""
 
 
 class Unpickler(windows.Unpickler):
@@ -640,7 +638,7 @@ class Unpickler(windows.Unpickler):
 
     def _remember(self, id: object, cls: type) -> type:
         if not self._trial:
-            made_classes.by_id[id] = cls
+            made_classes[id] = cls
         return cls
 
     def _make_enum(self, *args: Any) -> type:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import copy
 from collections import deque
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -17,11 +17,10 @@ from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.cells import module_state
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
-from lakeshore.cells.set_up.input_values import AS_IMPORTED, Inputs
+from lakeshore.cells.set_up.record import AS_IMPORTED, Inputs
 from lakeshore.functions.project import module_origins
 from lakeshore.functions.project.module_origins import Origin, is_same
-from lakeshore.functions.project.module_places import ABSENT, is_data, places_of, put
-from lakeshore.functions.project.plain_data import is_small_data
+from lakeshore.functions.project.module_places import ABSENT, is_data, is_small_data, places_of, put
 
 _MOST_LEVELS: Final = 4
 
@@ -35,9 +34,7 @@ def keeping_state(package: str, inputs: Inputs) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for origin in origins:
             stack.enter_context(_with_copies(origin))
-            _lend_inputs(
-                origin.owners, inputs.get(origin.name, {}), origin.as_imported, origin.outdated, stack
-            )
+            _lend_inputs(origin, inputs.get(origin.name, {}), stack)
         try:
             yield
         except Exception:
@@ -64,22 +61,16 @@ def _with_copies(origin: Origin) -> Iterator[None]:
         module_state.put_back(origin.name, before | unsent)
 
 
-def _lend_inputs(
-    owners: dict[str, Any],
-    inputs: dict[str, object],
-    imported: Callable[[str], object],
-    unsent: Container[str],
-    undo: contextlib.ExitStack,
-) -> None:
+def _lend_inputs(origin: Origin, inputs: dict[str, object], undo: contextlib.ExitStack) -> None:
     """Give a module the values that a call has found in the other process, until `undo` is closed."""
     for path, recorded in inputs.items():
         start, dot, name = path.rpartition(".")
-        owner = owners.get(start + dot)  # a module may define a class only on some machines
-        value = imported(path) if recorded is AS_IMPORTED else recorded
+        owner = origin.owners.get(start + dot)  # a module may define a class only on some machines
+        value = origin.as_imported(path) if recorded is AS_IMPORTED else recorded
         if owner is None or not is_small_data(value):
             continue
         lent = copy.deepcopy(value)
-        if path in unsent and lent is not value:
+        if path in origin.outdated and lent is not value:
             continue  # the call must fill the module's own container
         undo.callback(_take_back, owner, name, lent, places_of(owner).get(name, ABSENT))
         put(owner, name, lent)

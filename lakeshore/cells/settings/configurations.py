@@ -9,15 +9,11 @@ from __future__ import annotations
 from typing import Any, Final
 
 from lakeshore.base.credentials import is_possible_credential
-from lakeshore.base.integrations.features import Feature
 from lakeshore.errors import TransportError
 
 Stored = tuple[Any, ...]
 """A value as a tuple of one item, or `WITHHELD`."""
 WITHHELD: Final[Stored] = ()
-
-CONFIGURATIONS: Final = Feature[str]("settings")
-"""The names of the settings that are such configurations. A sweep typically changes them between its jobs."""
 
 _LARGEST_BYTES: Final = 64 * 1024
 

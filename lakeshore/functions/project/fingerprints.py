@@ -74,13 +74,10 @@ class Fingerprint(NamedTuple):
     ----------
     is_complete : bool
         Whether it covers all parts. It cannot cover the inside of an extension's object without a pickle.
-    size_bytes : int
-        Roughly the size of the value's pickle.
     """
 
     number: int
     is_complete: bool
-    size_bytes: int
 
 
 Known = dict[int, tuple[object, Fingerprint]]
@@ -112,7 +109,7 @@ def _read(value: object) -> Fingerprint:
             except _HasConnection:
                 return Reader(Hash(), looks_for_clients=True).read(value)
     except Exception:  # noqa: BLE001 - the value is nested too deeply, or another thread is changing it
-        return Fingerprint(id(value), is_complete=False, size_bytes=0)
+        return Fingerprint(id(value), is_complete=False)
 
 
 class _HasConnection(Exception):
@@ -124,14 +121,11 @@ class Hash:
 
     def __init__(self) -> None:
         self.hasher = xxhash.xxh3_128()
-        self.size_bytes = 0
         self.is_complete = True
 
     def write(self, data: Any) -> None:
         """Add some bytes to the hash."""
-        view = pickle.PickleBuffer(data).raw()
-        self.hasher.update(view)
-        self.size_bytes += view.nbytes
+        self.hasher.update(pickle.PickleBuffer(data).raw())
 
 
 class Reader(pickle.Pickler):
@@ -147,7 +141,7 @@ class Reader(pickle.Pickler):
         """Return the checksum of a value."""
         self.fast = _is_flat(value)  # the memo would take most of the time
         self.dump(value)
-        return Fingerprint(self._file.hasher.intdigest(), self._file.is_complete, self._file.size_bytes)
+        return Fingerprint(self._file.hasher.intdigest(), self._file.is_complete)
 
     def reducer_override(self, obj: Any) -> Any:
         """Return the parts of an object that the checksum covers."""

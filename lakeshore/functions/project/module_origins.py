@@ -31,6 +31,7 @@ from lakeshore.functions.project.module_places import (
     ABSENT,
     is_data,
     is_notebooks,
+    is_small_data,
     outline,
     owners_in,
     places_of,
@@ -42,7 +43,6 @@ from lakeshore.functions.project.module_versions import (
     source_of,
     stamp_of,
 )
-from lakeshore.functions.project.plain_data import is_small_data
 from lakeshore.tracking.stamps import FileUse
 
 
@@ -172,16 +172,12 @@ class Origin:
 
     def is_changed(self, place: Place) -> bool:
         """Return whether a place `is_rebound`, or its data differs from the import in any part."""
-        if self.has_other_outline(place):  # this spares most changed values the reading
-            return True
-        imported = self.fingerprints.get(place.path)
-        return imported is not None and imported != fingerprint(place.value) and not self._is_librarys(place)
-
-    def has_other_outline(self, place: Place) -> bool:
-        """Return whether a place `is_rebound`, or its data has another `outline`."""
         if self.is_rebound(place):
             return True
-        return place.path in self._outlines and self._outlines[place.path] != outline(place.value)
+        if place.path in self._outlines and self._outlines[place.path] != outline(place.value):
+            return True  # this spares most changed values the reading
+        imported = self.fingerprints.get(place.path)
+        return imported is not None and imported != fingerprint(place.value) and not self._is_librarys(place)
 
     def _is_librarys(self, place: Place) -> bool:
         """Return whether a value is a library's own object, which changes whenever the library works."""

@@ -45,6 +45,8 @@ _OF_THE_PROCESS: Final = frozenset(
 """Packages whose objects are parts of a process, rather than values that a copy can stand for."""
 _CONTAINERS: Final = (list, tuple, set, frozenset, collections.deque)
 _MOST_PARTS: Final = 300
+_SMALL_PARTS: Final = 1000
+_SMALL_CHARACTERS: Final = 1000
 
 
 def places_of(owner: Any) -> Mapping[str, Any]:
@@ -154,6 +156,23 @@ def is_data(value: object) -> bool:
     if kind.__name__ == "code" or any("__get__" in vars(base) for base in kind.__mro__):
         return False
     return str(getattr(kind, "__module__", "")).partition(".")[0] not in _OF_THE_PROCESS
+
+
+def is_small_data(value: object) -> bool:
+    """Return whether a value consists of a few numbers, strings and paths in built-in containers."""
+    parts: list[Any] = [value]
+    for part in parts:  # the list grows in this loop
+        kind = type(part)
+        if kind in (tuple, list, set, frozenset, dict):
+            if len(parts) + len(part) > _SMALL_PARTS:
+                return False
+            parts += [*part, *part.values()] if kind is dict else part
+        elif kind in (str, bytes):
+            if len(part) > _SMALL_CHARACTERS:
+                return False
+        elif kind not in ATOMS and not issubclass(kind, PurePath):
+            return False
+    return True
 
 
 def survives_copying(owner: object, value: object) -> bool:

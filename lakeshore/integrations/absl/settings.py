@@ -11,7 +11,7 @@ from typing import Any, Final
 from lakeshore.analysis.modules import is_users_module, names_installed_module
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.cells.settings.configurations import CONFIGURATIONS, WITHHELD, Stored, refusal, stored
+from lakeshore.cells.settings.configurations import WITHHELD, Stored, refusal, stored
 from lakeshore.cells.settings.process_settings import import_all, is_equal
 
 _NAME: Final = "Abseil flags"
@@ -120,4 +120,3 @@ SETTINGS.add(
     Setting(_NAME, _get, _put, affects_results=True),
     Needs("send the flags of Abseil", ["absl.flags:FLAGS.flags_by_module_dict"]),
 )
-CONFIGURATIONS.add("absl.flags", _NAME)

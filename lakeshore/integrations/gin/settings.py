@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.cells.settings.configurations import CONFIGURATIONS, WITHHELD, Stored, refusal, stored
+from lakeshore.cells.settings.configurations import WITHHELD, Stored, refusal, stored
 from lakeshore.cells.settings.process_settings import is_equal
 
 _NAME: Final = "gin configuration"
@@ -117,4 +117,3 @@ SETTINGS.add(
     Setting(_NAME, _get, _put, affects_results=True),
     Needs("send the bindings of gin", [f"gin.config:{name}" for name in _PRIVATE]),
 )
-CONFIGURATIONS.add("gin.config", _NAME)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from lakeshore.base.integrations import libraries
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.cells.settings.configurations import CONFIGURATIONS, stored
+from lakeshore.cells.settings.configurations import stored
 from lakeshore.cells.settings.process_settings import is_equal
 
 _NAME: Final = "Hydra configuration"
@@ -57,4 +57,3 @@ def _put(omegaconf: Any, setting: dict[str, Any] | None) -> None:
 
 
 SETTINGS.add("omegaconf", Setting(_NAME, _get, _put, affects_results=True))
-CONFIGURATIONS.add("omegaconf", _NAME)

@@ -6,7 +6,6 @@ and training would silently have no effect. These settings therefore only fail, 
 
 from typing import Any, Final
 
-from lakeshore.base.processes.identity import this_process
 from lakeshore.cells.settings.base import SETTINGS, Setting
 from lakeshore.errors import NotSupported
 
@@ -20,11 +19,6 @@ _ADVICE: Final = "lakeshore does not copy it; use `save` and `load` of `pyro.get
 def _check_is_empty(primitives: Any) -> None:
     if primitives.get_param_store():
         raise NotSupported(_ADVICE)
-
-
-def _holder(primitives: Any) -> str | None:
-    """Return the process that has parameters. Those of an earlier job must not pass for the notebook's."""
-    return this_process() if primitives.get_param_store() else None
 
 
 def _check_has_no_holder(_: object, holder: str | None) -> None:

@@ -54,11 +54,6 @@ class Source:
     indivisible: bool
 
     @property
-    def text(self) -> str:
-        """The cell as written."""
-        return "".join(self.lines)
-
-    @property
     def uses_ipython(self) -> bool:
         """Whether the cell contains a magic, ``!``, ``?`` or `get_ipython()`."""
         return any(map(_calls_ipython, ast.walk(self.tree)))

@@ -131,7 +131,12 @@ def test_what_cannot_be_read_is_incomplete(names, make):
 def test_a_mapped_file_is_read_only_if_its_changes_stay_in_memory(tmp_path):
     np.save(tmp_path / "table.npy", np.zeros(100_000))
     shared, private = (np.asarray(np.load(tmp_path / "table.npy", mmap_mode=mode)) for mode in "rc")
-    assert fingerprint(shared).size_bytes < 1000 < shared.nbytes < fingerprint(private).size_bytes
+    before = fingerprint(shared), fingerprint(private)
+    private[-1] = 1
+    np.load(tmp_path / "table.npy", mmap_mode="r+")[0] = 2
+    assert shared[0] == 2
+    assert fingerprint(shared) == before[0]
+    assert fingerprint(private) != before[1]
 
 
 def test_a_value_is_read_once_while_it_is_remembered():
