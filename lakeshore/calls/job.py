@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import linecache
 import os
 import re
 import sys
@@ -34,6 +33,7 @@ from lakeshore.errors import DispatchError, PickleRefused
 from lakeshore.functions import submitter, transport
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.project import bundle, module_origins
+from lakeshore.functions.source import show_texts
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import working_folder
 from lakeshore.shipping.moved_paths import moved
@@ -127,8 +127,7 @@ class ParcelCall:
         sys.modules["__main__"] = self._main
         ending.callback(setattr, sys, "argv", sys.argv)
         sys.argv = list(head["argv"])
-        for file, text in head["sources"].items():
-            linecache.cache[file] = (len(text), None, [f"{line}\n" for line in text.split("\n")], file)
+        show_texts(head["sources"])
         job = submitter.of_job
         ending.callback(vars(job).update, dict(vars(job)))
         job.kernel, job.main = kernel_of(self._state.envelope.fn), self._main

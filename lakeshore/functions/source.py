@@ -11,7 +11,7 @@ import sys
 import textwrap
 import tokenize
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import SourceFileLoader
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
@@ -275,6 +275,13 @@ def traveling_file(file: str, label: str) -> str:
         return file
     name = label.rpartition(".")[2].strip("<>")
     return f"<lakeshore {name} {shown_file(file)}>"
+
+
+def show_texts(texts: Mapping[str, str]) -> None:
+    """Let tracebacks and `inspect` find these texts under their file names."""
+    for file, text in texts.items():
+        # `linecache.checkcache` keeps an entry whose modification time is None.
+        linecache.cache[file] = (len(text), None, [f"{line}\n" for line in text.split("\n")], file)
 
 
 _registered: OrderedDict[str, list[str]] = OrderedDict()

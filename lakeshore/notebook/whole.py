@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import linecache
 import marshal
 import math
 import sys
@@ -29,6 +28,7 @@ from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.stored import write_ending
 from lakeshore.functions.pickler import dumps
 from lakeshore.functions.results import find_class
+from lakeshore.functions.source import show_texts
 from lakeshore.operations.stored import Ending
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.output import Sink
@@ -40,7 +40,7 @@ _RESULT: Final = "__lakeshore_result__"
 def start(cell: tuple[bytes, str, str], namespace: dict[str, Any]) -> Any:
     """Run a compiled cell. Return its result, or a generator or coroutine if it yields or awaits."""
     blob, source, filename = cell
-    linecache.cache[filename] = (len(source), None, [f"{line}\n" for line in source.split("\n")], filename)
+    show_texts({filename: source})
     code = marshal.loads(blob)  # noqa: S302 - part of a pickle that the worker has already accepted
     namespace["__lakeshore_watch__"] = lambda value: value
     if is_function(code):  # the cell yields

@@ -93,8 +93,8 @@ class Snapshot(TypedDict):
     state : State or None
         If it is None, the cell starts at its first line. Unless there is a checkpoint, an earlier snapshot
         could not be used, and the cell is not saved any more.
-    stream, modules
-        For a submitted call, the end of its stream, and `SourceDigests.digests`.
+    stream : StreamEnd
+        For a submitted call, the end of its stream.
     """
 
     format: int
@@ -104,7 +104,6 @@ class Snapshot(TypedDict):
     state: State | None
     checkpoint: Checkpoint | None
     stream: NotRequired[StreamEnd]
-    modules: NotRequired[dict[str, bytes]]
 
 
 def contents_of(snapshot: Snapshot | None) -> list[str]:

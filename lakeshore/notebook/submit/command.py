@@ -7,7 +7,6 @@ import ast
 import asyncio
 import contextlib
 import contextvars
-import linecache
 import math
 import os
 import re
@@ -32,6 +31,7 @@ from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import pickler, transport
 from lakeshore.functions.arguments import read_calls
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
+from lakeshore.functions.source import show_texts
 from lakeshore.functions.thunk import TRIAL, Thunk, thunk
 from lakeshore.notebook import job_refs, windows
 from lakeshore.notebook.origin import origin
@@ -139,7 +139,7 @@ def submit(
         with _with_advice_on_size():
             hooks.submit_whole_cell(shell, plan, options, header, body, plane=plane, number=number)
         return
-    _register_source(plan, code)
+    show_texts({plan.filename: "".join(code.lines).removesuffix("\n")})
     if plan.shape == "call":
         _warn_of_local_work(plan)
     shape, calls = _make_calls(shell, plan, options, flags)
@@ -219,13 +219,6 @@ def submit_notebook(
     shape, calls = _calls_of(notebook, shell.user_ns, options)
     _record_origin(shell, calls, number, text)
     _submit_calls(shell, plan, shape, calls, options, plane)
-
-
-def _register_source(plan: planner.Plan, code: source.Source) -> None:
-    """Let tracebacks and `inspect` find the cell's lines under the plan's file name."""
-    lines = code.lines
-    # `linecache.checkcache` keeps an entry whose modification time is None.
-    linecache.cache[plan.filename] = (sum(map(len, lines)), None, list(lines), plan.filename)
 
 
 def _warn_of_local_work(plan: planner.Plan) -> None:

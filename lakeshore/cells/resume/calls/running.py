@@ -5,9 +5,8 @@ from __future__ import annotations
 import ast
 import contextlib
 import functools
-import linecache
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
 from types import FunctionType
@@ -30,7 +29,7 @@ from lakeshore.functions import submitter
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.project import module_origins
 from lakeshore.functions.project.mentions import parts_of, strings_among
-from lakeshore.functions.source import label_of
+from lakeshore.functions.source import label_of, show_texts
 from lakeshore.functions.yields import Yields
 from lakeshore.tracking import accesses, native
 from lakeshore.tracking.accesses import Access
@@ -90,8 +89,8 @@ class ResumingCall:
             environment.take_over(self._state.claimed.id, take_all=False)
         with tolerating("record the job's modules"):  # so that a snapshot can hold their changes
             module_origins.record_new()
+        show_texts(self._option["sources"])  # `function_copies` reads the functions there
         with (
-            _showing(self._option["sources"]),
             _as_own_code(function),
             lending.in_job(list(self._option["sources"].values())),
             reporting_looks(),
@@ -197,23 +196,6 @@ def _obstacle_of(function: FunctionType | None, fn: Callable[..., Any]) -> str |
         f"`{label_of(fn)}` cannot be saved while it runs, because its source is missing or was edited after "
         "its import. Define it in a cell or a file, and import the file again after each edit"
     )
-
-
-@contextlib.contextmanager
-def _showing(sources: Mapping[str, str]) -> Iterator[None]:
-    """Put the sources of the pickled functions where `function_copies` and tracebacks look for them."""
-    before = {file: linecache.cache[file] for file in sources.keys() & linecache.cache.keys()}
-    shown = {
-        file: (len(text), None, [f"{line}\n" for line in text.split("\n")], file)
-        for file, text in sources.items()
-    }
-    linecache.cache.update(shown)
-    try:
-        yield
-    finally:
-        linecache.cache.update(
-            {file: before[file] for file in before if linecache.cache.get(file) is shown[file]}
-        )
 
 
 def _note_setting(reads: Reads, access: Access, subject: str) -> None:

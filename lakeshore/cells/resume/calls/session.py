@@ -6,7 +6,6 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NoReturn
 
-from lakeshore.base.text import some
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.changes import Changes
 from lakeshore.cells.pickling.table import Table
@@ -17,7 +16,7 @@ from lakeshore.cells.resume.calls.stream import RESULT, Stream
 from lakeshore.cells.resume.job_session import JobSession
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.position import Position
-from lakeshore.cells.resume.process.sources import SourceDigests, Sources
+from lakeshore.cells.resume.process.sources import Sources
 from lakeshore.cells.resume.snapshots import Snapshot, State
 from lakeshore.operations.stored import SavingReport
 from lakeshore.tracking.reads import Reads
@@ -66,7 +65,6 @@ class CallSession(JobSession):
         earlier: Snapshot | None,
     ) -> None:
         self._stream = stream
-        self._digests = SourceDigests({} if earlier is None else earlier["modules"])
         super().__init__(cell, _AllVariables(namespace), sink, reads, earlier)
         self.flow.consume = stream.consume
 
@@ -89,7 +87,6 @@ class CallSession(JobSession):
 
     def _read_sources(self) -> Sources:
         """Store no sources. The job has those that it was submitted with."""
-        self._digests.read_new()
         return {}
 
     def _on_point(self, point: Point) -> None:
@@ -117,12 +114,6 @@ class CallSession(JobSession):
         for name in variables_in(self.namespace):
             del self.namespace[name]
         super()._load(state)
-        self._digests.read_new()
-        if self._digests.edited:
-            self.note(
-                f"the job resumed with another version of the module {some(sorted(self._digests.edited))}, "
-                "so its result may differ"
-            )
 
     def _resumed(self, state: State, when: str) -> str:
         return f"the job resumed from its snapshot of {when}"
@@ -136,7 +127,6 @@ class CallSession(JobSession):
     def _snapshot(self, state: State | None) -> Snapshot:
         snapshot = super()._snapshot(state)
         snapshot["stream"] = self._stream.end
-        snapshot["modules"] = self._digests.digests
         return snapshot
 
 

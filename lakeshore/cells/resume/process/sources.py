@@ -11,11 +11,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
-from blake3 import blake3
-
 from lakeshore.analysis.modules import is_own_source, loaded_own_modules
 from lakeshore.functions.project.module_origins import recorded_origins
-from lakeshore.functions.submitter import of_job
 from lakeshore.shipping.job_imports import show_edited
 from lakeshore.shipping.manifest import modules_in
 from lakeshore.shipping.module_sources import sources_of
@@ -51,35 +48,6 @@ class SourceReader:
                 sources_of(name for name in names if name not in recorded) | recorded | self.sources
             )
             self._n_modules = n_modules
-
-
-class SourceDigests:
-    """Notices that a call resumes with another version of a module that was not submitted with it.
-
-    Attributes
-    ----------
-    digests : dict
-        The digest of each such module, including those of earlier attempts.
-    edited : set of str
-        The modules that differ from those of the `earlier` digests.
-    """
-
-    def __init__(self, earlier: dict[str, bytes]) -> None:
-        self.digests = earlier
-        self.edited: set[str] = set()
-        self._reader = SourceReader({})
-        self._sources = self._reader.sources
-
-    def read_new(self) -> None:
-        """Examine the modules that have been imported since the last call. Any thread may call this."""
-        self._reader.read_new()
-        sources = self._reader.sources
-        if sources is self._sources:
-            return
-        now = {name: blake3(sources[name][1] or b"").digest(16) for name in sources.keys() - of_job.modules}
-        self.edited |= {name for name, digest in now.items() if self.digests.get(name, digest) != digest}
-        self.digests = self.digests | now
-        self._sources = sources
 
 
 def _recorded_sources(names: list[str]) -> Sources:
