@@ -14,7 +14,7 @@ import functools
 import os
 import socket
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager
 from types import FrameType, FunctionType
 from typing import Any, Final, NamedTuple
@@ -221,27 +221,12 @@ class _Openers(_Wrappers):
 
 
 class _OfOwnModules(_Wrappers):
-    """The names that some of the user's modules have for the functions. A reload may change those names."""
-
-    def __init__(self, functions: Collection[_Function], modules: Callable[[], Iterable[object]]) -> None:
-        super().__init__(functions)
-        self._modules = modules
+    """The names that the user's modules have for the functions. A reload may change those names."""
 
     def _places(self) -> list[_Place]:
         originals = _by_id(self._functions)
-        places = []
-        for module in self._modules():
-            names: Any = namespace_of(module)
-            places += _aliases_in(module, originals)
-            # A job has its own copy of IPython's `open`, which holds the original among its globals.
-            found = names.get("open")
-            if type(found) is FunctionType and vars(found).get("__wrapped__") is _OPEN:
-                places.append(_Place(names, "open", originals[id(_OPEN)]))
-        return places
-
-
-def _own_modules() -> Iterable[object]:
-    return map(sys.modules.get, loaded_own_modules())
+        modules = map(sys.modules.get, loaded_own_modules())
+        return [place for module in modules for place in _aliases_in(module, originals)]
 
 
 def _aliases_in(module: object, originals: dict[int, _Function]) -> list[_Place]:
@@ -283,7 +268,7 @@ posix.after_fork(_renew_lock)
 _of_the_process: Final = _Wrappers([_Function("os", "putenv", _as("os.putenv"))])
 _opening: Final = _Openers(_OPENING)
 _with_effects: Final = _Wrappers(_WITH_EFFECTS)
-_of_own_modules: Final = _OfOwnModules((*_OPENING, *_WITH_EFFECTS), _own_modules)
+_of_own_modules: Final = _OfOwnModules((*_OPENING, *_WITH_EFFECTS))
 _avoiding: Final[set[object]] = set()
 """The running `instead_of_hook` blocks."""
 
@@ -315,22 +300,6 @@ def watching_settings(listener: accesses.Listener) -> AbstractContextManager[Non
     if not _avoiding:
         accesses.install_hook()
     return accesses.receiving(listener)
-
-
-@contextlib.contextmanager
-def watching_files(listener: accesses.EventListener, copies: Iterable[object] = ()) -> Iterator[None]:
-    """Call `listener` with the events ``open`` and ``os.rename``.
-
-    `copies` are a job's own versions of modules, which have got their globals before the block.
-    """
-    events = ("open", "os.rename")
-    if not avoids_hook():
-        with accesses.watching_events(listener, events):
-            yield
-        return
-    of_copies = _OfOwnModules(_OPENING, lambda: copies)
-    with accesses.receiving_events(listener, events), of_copies.applied(), _opening.applied():
-        yield
 
 
 @contextlib.contextmanager

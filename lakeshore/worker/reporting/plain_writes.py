@@ -13,12 +13,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import ClaimLost, JobCancelled
-from lakeshore.functions.submitter import of_job
 from lakeshore.shipping.hidden import is_hidden
-from lakeshore.tracking import accesses, native, wrapped_calls
+from lakeshore.tracking import accesses, native
 from lakeshore.worker import output
 from lakeshore.worker.os_process import process_token
 
@@ -43,9 +41,8 @@ class PlainWrites:
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Report the writes of the block, both while it runs and at its end."""
-        own = [*filter(None, [of_job.main]), *map(sys.modules.__getitem__, loaded_own_modules())]
         try:
-            with native.reporting(), wrapped_calls.watching_files(self._on_event, own):
+            with native.reporting(), accesses.watching_events(self._on_event, ("open", "os.rename")):
                 accesses.skip_reads(self._on_event)
                 yield
         finally:

@@ -130,14 +130,6 @@ def _is_hidden(place: Place) -> bool:
     return place.file.startswith((_PACKAGE, "<frozen importlib"))
 
 
-def _without_header(places: list[Place]) -> list[Place]:
-    """Leave out the generated function of a submitted cell, which is on the line of the magic."""
-    if len(places) < 2 or places[0].line != 1 or not places[0].file.startswith("<lakeshore "):
-        return places
-    runs_cell = (places[1].file, places[1].function) == (places[0].file, "<module>")
-    return places[1:] if runs_cell or "%%lakeshore" in places[0].text else places
-
-
 def _from_users_code(places: Sequence[Place]) -> Sequence[Place]:
     first = next((n for n, place in enumerate(places) if is_users(place)), len(places))
     return places[first:]
@@ -154,7 +146,7 @@ def _from_function(places: Sequence[Place]) -> Sequence[Place]:
 
 def _shortened(places: Sequence[Place]) -> tuple[Place, ...]:
     """Keep the user's calls, the first call into each library, and the innermost calls."""
-    shown = _without_header([place for place in places if not _is_hidden(place)])
+    shown = [place for place in places if not _is_hidden(place)]
     runs = [(is_own, list(run)) for is_own, run in groupby(shown, is_users)]
     kept: list[Place] = []
     for n, (is_own, run) in enumerate(runs, 1):

@@ -197,9 +197,9 @@ def test_the_originals_return_when_the_last_block_ends(light):
 
     before = functions()
     seen = []
-    first = wrapped_calls.watching_files(lambda *_: None)
+    first = wrapped_calls.watching_effects(lambda *_: None)
     first.__enter__()
-    with wrapped_calls.watching_files(lambda _, arguments: seen.append(arguments[0])):
+    with wrapped_calls.watching_effects(lambda _, arguments: seen.append(arguments[0])):
         first.__exit__(None, None, None)
         with contextlib.suppress(KeyboardInterrupt), effects():
             raise KeyboardInterrupt
