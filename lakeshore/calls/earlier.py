@@ -15,7 +15,6 @@ import importlib.util
 import operator
 import os
 import sys
-import tempfile
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
 from importlib.machinery import BuiltinImporter, ModuleSpec
@@ -23,13 +22,13 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
-from lakeshore import wire
 from lakeshore.analysis.bytecode import own_identifiers
-from lakeshore.base.integrations.registry import package_of
-from lakeshore.calls.earlier_settings import Surroundings, read
+from lakeshore.calls.earlier_settings import Surroundings
 from lakeshore.cells import generators
 from lakeshore.functions import pickler, submitter
 from lakeshore.functions.project import module_origins
+from lakeshore.functions.project.bundle import Bundle, bundle_in, read
+from lakeshore.functions.project.locations import Locations
 from lakeshore.functions.project.module_places import owners_in, put
 from lakeshore.functions.reference import from_registry
 from lakeshore.planes.paths import has_files_of
@@ -87,36 +86,27 @@ class Earlier:
             n_first = project.get("n_first", len(path))
             sys.path[:] = dict.fromkeys([*path[:n_first], *sys.path, *path[n_first:]])
         if "bundle" in project:
-            self._open_bundle(wire.unpack(read(self._state, project["bundle"])), mount)
+            self._open_bundle(bundle_in(project["bundle"], self._state.open), mount)
         for name in project.get("copied", ()):
             self._add_copy(name)
         pickler.make_module = self._make_module
         if "changes" in project and project.get("python") in ("", sys.implementation.cache_tag):
-            pickler.loads(wire.unpack(read(self._state, project["changes"])))
+            pickler.loads(read(project["changes"], self._state.open))
         elif "changes" in project:
             self._state.note("this job lacks your changes to its modules: its worker runs another Python")
 
-    def _open_bundle(self, bundle: dict[str, Any], mount: Mount | None) -> None:
-        stored, data = bundle["modules"], bundle["data"]
-        modules = {name: SentModule(_on_host(file), source) for name, (file, source, *_) in stored.items()}
-        for top in [name for name in modules if "." not in name]:
-            files = {each.import_path(n): n for n, each in modules.items() if package_of(n) == top}
-            roots = [] if mount is None else mount.paths
-            root = next((each for each in roots if Path(each, modules[top].import_path(top)).exists()), None)
-            folder = Path(str(modules[top].file)).parent
-            if root is None and not folder.is_dir():  # package data and new processes need real files
-                root = self._ending.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
-                sys.path.append(root)
-                for file, text in (data | {file: modules[files[file]].source for file in files}).items():
-                    Path(root, file).parent.mkdir(parents=True, exist_ok=True)
-                    Path(root, file).write_bytes(text)
-            for file, name in files.items() if root is not None else ():
-                modules[name] = modules[name]._replace(file=str(Path(str(root), file)))
+    def _open_bundle(self, bundle: Bundle, mount: Mount | None) -> None:
+        places = Locations(bundle, mount)
+        modules = {
+            name: SentModule(places.file_of(name, each.file), each.source)
+            for name, each in bundle.modules.items()
+        }
+        sys.path += {root for name in modules if "." not in name and (root := places.root_of(name))}
         for name in modules:
             sys.modules.pop(name, None)
         show_edited(modules, is_final=True)
-        _needed.update(bundle["needed"])
-        imported = {name for name, (_, _, mark, *_) in stored.items() if mark}
+        _needed.update(bundle.needed)
+        imported = {name for name, each in bundle.modules.items() if each.mark}
         self._importer = _Importer(modules, imported, records_origins="unsent" in self._project)
         sys.meta_path.insert(0, self._importer)
 
@@ -172,7 +162,7 @@ class Earlier:
                 importlib.import_module(name)
         self._importer.apply_changes()
         if "spares" in project and self._copies:
-            self._load_spares(wire.unpack(read(self._state, project["spares"])))
+            self._load_spares(read(project["spares"], self._state.open))
         self._surroundings.begin()
         yield
 
@@ -190,7 +180,7 @@ class Earlier:
         return list(self._copies.values())
 
     def close(self) -> None:
-        """Release the clients, and remove the temporary files."""
+        """Release the clients."""
         self._ending.close()
 
 

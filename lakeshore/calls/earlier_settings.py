@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from lakeshore.worker.running.state import RunState
 
 
-def read(state: RunState, stored: bytes | str) -> bytes:
+def _read(state: RunState, stored: bytes | str) -> bytes:
     """Return a part of a project. A string is the name of content."""
     return bytes(state.open(stored) if isinstance(stored, str) else stored)
 
@@ -58,10 +58,10 @@ class Surroundings:
         """Apply what the loading of the call may depend on."""
         state, stored = self._state, self._stored
         if stored is not None:
-            self._settings = wire.unpack(zlib.decompress(read(state, stored["settings"])))[:6]
+            self._settings = wire.unpack(zlib.decompress(_read(state, stored["settings"])))[:6]
             is_automatic = state.rules.is_own_worker_of(stored["kernel"])
             changes, notes = variables.for_child(
-                read(state, stored["variables"]), stored["file"], is_automatic=is_automatic
+                _read(state, stored["variables"]), stored["file"], is_automatic=is_automatic
             )
             environment.apply(changes)
             for text in (*notes, *self._settings[5]):

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import importlib.util
 import sys
 from collections.abc import Iterator, Sequence
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import TYPE_CHECKING
 
 from lakeshore.analysis.editable import loaded_editable_modules
@@ -17,13 +18,33 @@ from lakeshore.base.integrations.imports import ImportHook
 from lakeshore.base.posix import read_file
 from lakeshore.functions.project import module_origins
 from lakeshore.functions.project.bundle import Bundle
+from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.functions.project.locations import Locations
 from lakeshore.functions.project.module_versions import edited_versions
-from lakeshore.functions.project.source_loader import PinnedLoader, spec_for
 from lakeshore.shipping.job_imports import show_source
+from lakeshore.shipping.moved_values import moved_code
+from lakeshore.shipping.sent_versions import SentLoader
 
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
+
+
+class _Loader(SentLoader):
+    """Uses cached bytecode where that is safe, since each job imports its modules anew."""
+
+    def get_code(self, fullname: str) -> CodeType:
+        """Return the compiled source, with the paths of the job's host."""
+        code = SourceFileLoader.get_code(self, fullname) if self._has_bytecode() else None
+        return moved_code(code or super().get_code(fullname))
+
+    def _has_bytecode(self) -> bool:
+        """Return whether the cached bytecode is newer than the file. Python compares only whole seconds."""
+        of_source = stamp_of(self.path)
+        of_cache = stamp_of(importlib.util.cache_from_source(self.path))
+        if of_source is None or of_cache is None:
+            return False
+        edited_ns = max(of_source.portable.modified_ns, of_source.changed_ns)
+        return of_cache.portable.modified_ns > edited_ns and read_file(self.path) == self.source
 
 
 class SubmittedModules:
@@ -43,7 +64,7 @@ class SubmittedModules:
         file = self._locations.file_of(name, version.file)
         source = (None if target is None else read_file(file)) or version.source
         show_source(file, source, is_final=True)
-        return spec_for(PinnedLoader(name, file, source))
+        return importlib.util.spec_from_file_location(name, file, loader=_Loader(name, file, source))
 
     def is_outdated(self) -> bool:
         """Return whether this process has imported another version of a module than the job would."""
