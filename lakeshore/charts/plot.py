@@ -64,9 +64,9 @@ def grouped(metrics: Mapping[str, Metric], first: str = "") -> list[list[Metric]
     return sorted(plots, key=lambda plot: all(each.key != first for each in plot))
 
 
-def metrics_html(metrics: Mapping[str, Metric], *, most: int = PLOTS_SHOWN, first: str = "") -> str:
+def metrics_html(metrics: Mapping[str, Metric], *, most: int = PLOTS_SHOWN) -> str:
     """Return up to `most` plots of one job's metrics, or an empty string. See `grouped`."""
-    return groups_html(grouped(metrics, first)[:most])
+    return groups_html(grouped(metrics)[:most])
 
 
 def groups_html(groups: Sequence[Sequence[Metric]]) -> str:

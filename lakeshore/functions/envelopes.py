@@ -123,7 +123,14 @@ class Builder:
             pushed = with_code(fn, remote, force=how == "ref")
             if pushed is not None:
                 return pushed
-        return transport.reference_to(fn, is_required=how == "ref"), None
+        reference = by_reference(fn, force=how == "ref")
+        if reference is None and how == "ref":
+            raise TransportError(
+                f"cannot send {label_of(fn)}() by reference (as a name to import), because a worker cannot "
+                "import this function. Move the function to the top level of a module, or use "
+                "transport='pickle'."
+            )
+        return reference, None
 
     def _needs_owners_folder(self) -> bool:
         """Return whether a member's function must not run from a git tree, which lacks the ignored data."""

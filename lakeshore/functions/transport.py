@@ -73,45 +73,9 @@ RUNTIME = {
 }
 
 
-def reference_to(fn: Callable[..., Any], *, is_required: bool) -> dict[str, Any] | None:
-    """Return the envelope's `fn` field for a function that every worker can import, or else None.
-
-    That holds if its module is installed, and was not edited since the import.
-
-    Raises
-    ------
-    TransportError
-        If a reference `is_required`, and the function cannot be imported by name.
-    """
-    reference = by_reference(fn, force=is_required)
-    if reference is None and is_required:
-        raise TransportError(
-            f"cannot send {label_of(fn)}() by reference (as a name to import), because a worker cannot "
-            "import this function. Move the function to the top level of a module, or use "
-            "transport='pickle'."
-        )
-    return reference
-
-
-def describe(
-    fn: Callable[..., Any],
-    *,
-    transport: str = "auto",
-    capture_limit: int | None = None,
-    args: Sequence[Any] = (),
-    kwargs: Mapping[str, Any] | None = None,
-    split: Split | None = None,
-) -> dict[str, Any]:
-    """Return the `fn` field for a function, even if a job of it would need a parcel. See `by_value`.
-
-    `transport` is "ref" for the module and the name, "pickle" for the value, or "auto".
-    """
-    if transport == "ref" or (transport == "auto" and not args and not kwargs):
-        reference = reference_to(fn, is_required=transport == "ref")
-        if reference is not None:
-            return reference
-    described, _ = by_value(fn, args, kwargs or {}, Pickler, capture_limit, split)
-    return described
+def describe(fn: Callable[..., Any]) -> dict[str, Any]:
+    """Return the `fn` field for a worker's registered function, even if a job of it would need a parcel."""
+    return by_reference(fn) or by_value(fn, (), {}, Pickler, None, None)[0]
 
 
 def by_value(

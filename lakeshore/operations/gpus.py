@@ -60,9 +60,9 @@ class _Sighting(NamedTuple):
     job: str | None
 
 
-def gpu_states(plane: Plane, queue: str | None = None) -> list[GpuState]:
-    """Return the GPUs of the workers of a queue, or of all queues, ordered by host and number."""
-    queues = {worker["queue"] for worker in plane.workers(queue) if not is_gone(worker)}
+def gpu_states(plane: Plane) -> list[GpuState]:
+    """Return the GPUs of all workers, ordered by host and number."""
+    queues = {worker["queue"] for worker in plane.workers(None) if not is_gone(worker)}
     return _states(plane, {name: described_workers(plane, name) for name in sorted(queues)})
 
 

@@ -90,9 +90,9 @@ class InputProbe(Probe):
         return reduced
 
 
-def input_digest(value: object, namespace: dict[str, Any], limit: float = math.inf) -> bytes | None:
-    """Return the digest of a value, or None if it cannot be pickled or is larger than `limit` bytes."""
-    reader = InputProbe(Table(namespace), arrays.Anchors(), limit)
+def input_digest(value: object, namespace: dict[str, Any]) -> bytes | None:
+    """Return the digest of a value, or None if it cannot be pickled."""
+    reader = InputProbe(Table(namespace), arrays.Anchors())
     return reader.digest if try_to_read(reader, value) else None
 
 

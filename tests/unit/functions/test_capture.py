@@ -37,7 +37,7 @@ def test_a_large_capture_warns_and_names_the_largest_variable():
         SyncQueue("gpu", dispatch=plane).submit_many([thunk(job_over(helper))])
     assert caught[0].filename == __file__
     with pytest.raises(CaptureError, match=r"limit.* 2\.0 MiB.*'lookup_table'"):
-        describe(job_over(helper), capture_limit=2 << 20)
+        thunk(job_over(helper)).with_options(capture_limit=2 << 20).__envelope__(id="job")
     report = capture_report(job_over(helper))
     assert [row[0] for row in report] == ["lookup_table", "small"]
     assert report[0][1:] == ("numpy.ndarray", report[0][2])

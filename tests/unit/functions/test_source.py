@@ -7,7 +7,7 @@ import pytest
 from lakeshore import StaleSource
 from lakeshore.functions.reference import by_reference
 from lakeshore.functions.source import source_hash
-from lakeshore.functions.transport import describe, resolve
+from lakeshore.functions.transport import resolve
 
 OPEN = {"registry": {}, "allow_pickled": True, "runtime_policy": "minor", "trusted": True}
 
@@ -44,7 +44,7 @@ def test_a_changed_source_is_refused_unless_the_policy_is_off(module):
             resolve(fn, **{**OPEN, "runtime_policy": policy})
     assert resolve(fn, **{**OPEN, "runtime_policy": "off"})() == 1
     assert resolve({**fn, "src_hash": None}, **OPEN)() == 1
-    good = describe(m.f, transport="ref")
+    good = by_reference(m.f, force=True)
     assert resolve(good, **OPEN) is m.f
     other = module("ls_stale_too", "def f():\n    return 1\n")
     edit(other, "def f():\n    return 2\n")

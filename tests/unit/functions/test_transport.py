@@ -19,8 +19,12 @@ from lakeshore.functions.source import annotations_of
 from lakeshore.functions.transport import describe, resolve
 
 
-def back(fn, **options):
-    return resolve(describe(fn, **options), **OPEN)
+def back(fn):
+    return resolve(describe(fn), **OPEN)
+
+
+def as_reference(fn, *args):
+    return thunk(fn, *args).with_options(transport="ref").__envelope__(id="job").fn
 
 
 OPEN = {"registry": {}, "allow_pickled": True, "runtime_policy": "minor", "trusted": True}
@@ -49,13 +53,13 @@ def test_a_function_of_a_module_that_is_not_installed_is_sent_by_value(module):
     m = module("ls_neighbour", "def f(): return 'f'\n")
     assert describe(m.f)["kind"] == "pickle"
     assert back(m.f)() == "f"
-    assert describe(m.f, transport="ref")["module"] == "ls_neighbour"
+    assert as_reference(m.f)["module"] == "ls_neighbour"
 
 
 def test_transport_ref_sends_by_reference():
-    assert describe(textwrap.dedent, transport="ref")["qualname"] == "dedent"
+    assert as_reference(textwrap.dedent, "")["qualname"] == "dedent"
     with pytest.raises(TransportError, match="lambda.*transport='pickle'"):
-        describe(lambda: 1, transport="ref")
+        as_reference(lambda: 1)
 
 
 def test_a_described_function_has_the_fields_of_the_wire():
