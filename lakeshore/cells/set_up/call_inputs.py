@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 from lakeshore.analysis import bytecode
 from lakeshore.base.integrations.registry import package_of
-from lakeshore.cells.set_up.record import AS_IMPORTED, Call, Inputs, current, has_credential, texts_in
+from lakeshore.cells.set_up.record import Call, current, has_credential, texts_in
 from lakeshore.functions.project.module_origins import is_same, recorded_origins
-from lakeshore.functions.project.module_places import is_data, is_small_data, outline
+from lakeshore.functions.project.module_places import AS_IMPORTED, Inputs, is_data, is_small_data, outline
 
 _READS: Final = bytecode.GLOBAL_LOADS | {"LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM"}
 

@@ -17,10 +17,17 @@ from lakeshore.base.integrations.libraries import attributes_of
 from lakeshore.cells import module_state
 from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.pickling.table import Table
-from lakeshore.cells.set_up.record import AS_IMPORTED, Inputs
 from lakeshore.functions.project import module_origins
 from lakeshore.functions.project.module_origins import Origin, is_same
-from lakeshore.functions.project.module_places import ABSENT, is_data, is_small_data, places_of, put
+from lakeshore.functions.project.module_places import (
+    ABSENT,
+    AS_IMPORTED,
+    Inputs,
+    is_data,
+    is_small_data,
+    places_of,
+    put,
+)
 
 _MOST_LEVELS: Final = 4
 

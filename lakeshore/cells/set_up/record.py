@@ -20,11 +20,7 @@ from lakeshore.base.integrations.registry import has_trait, package_of
 from lakeshore.base.patching import Patches
 from lakeshore.cells.resume.process.addresses import Address, is_same
 from lakeshore.cells.settings import process_settings
-
-AS_IMPORTED: Final = ...
-"""Stands for the value that the import has left in a place. Each process uses its own."""
-Inputs = dict[str, dict[str, object]]
-"""For each module, the values that its places had before a call, or `AS_IMPORTED`."""
+from lakeshore.functions.project.module_places import Inputs
 
 _LARGEST_BYTES: Final = 1024 * 1024
 """The size limit for one value, since it is sent with every cell."""

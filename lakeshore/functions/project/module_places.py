@@ -36,6 +36,10 @@ from lakeshore.functions.deferred import CLASS_ATTRIBUTES
 
 ABSENT: Final = object()
 """The value of a place that does not exist."""
+AS_IMPORTED: Final = ...
+"""Stands for the value that the import has left in a place. Each process uses its own."""
+Inputs = dict[str, dict[str, object]]
+"""For each module, the values that its places had before a call, or `AS_IMPORTED`."""
 
 _GENERATED: Final = re.compile(r"__|_\w*\d{8}_c\d+$")
 """Matches the globals that Python and `torch.compile` set."""
