@@ -173,6 +173,7 @@ class _Calls:
         is_local = found is None or found.path is not None or found.in_memory
         namespace = vars(sys.modules["__main__"]) if shell is None else shell.user_ns
         self._table = table = Table(namespace, shares_files=is_local)
+        table.is_for_any_folder = True
         table.is_for_ranks = bool(calls[0].options.ranks)
         if calls[0].pool:
             table.reduce_map = mapped.reduce_mapped

@@ -6,6 +6,7 @@ import pytest
 from support.resuming import ALWAYS, CRASH, n_crashes, times_run
 from support.same_inputs import TABLE, TEXT, TYPED, TYPED_KEY, assert_no_key_is_stored, notebook_with_workers
 from support.stored_texts import assert_not_stored
+from support.submitting import through_api
 from support.team import Lab
 
 pytestmark = pytest.mark.slow
@@ -111,6 +112,12 @@ def test_a_job_opens_the_notebooks_database_after_a_change_of_directory(notebook
     with notebook.busy():
         notebook.submit("rows()")
         notebook.ok("%cd other")
+    assert notebook.result() == [7, 8]
+
+
+def test_a_worker_in_another_directory_opens_the_notebooks_database(notebook):
+    notebook.enter({}, TABLE, f"def rows(): return {ROWS}", "from lakeshore import SyncQueue, thunk")
+    notebook.ok(f"job = {through_api('rows()', 'p')}")
     assert notebook.result() == [7, 8]
 
 

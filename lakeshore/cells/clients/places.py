@@ -90,8 +90,8 @@ class Place:
             self._identity = self._identity or identity_of(self.path)
             if identity_of(self.path) != self._identity:
                 raise Obstacle(f"its file {Path(self.path).name} has been replaced or deleted")
-            # The worker of a call may have another directory, and is never in a copy on this machine.
-            is_in_place = not is_far and getattr(pickler.table, "is_for_call", False)
+            # The job of a call is never in a copy on this machine.
+            is_in_place = not is_far and pickler.table.is_for_any_folder
             name = self.path if is_in_place else self._name(is_far=is_far)
             sent = SentPath(name, is_far and job.folder is not None)
         if sent.is_only_workers and pickler.table.reduce_live is None:

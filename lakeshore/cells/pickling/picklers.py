@@ -837,7 +837,7 @@ def call_digest(part: object, namespace: dict[str, Any]) -> bytes | None:
         plain.dump(part)
         return blake3(file.getvalue()).digest()[:16]
     table = Table(namespace)
-    table.is_for_call = True
+    table.is_for_call = table.is_for_any_folder = True
     reader = Probe(table, arrays.Anchors(), math.inf)
     reader.evaluates_annotations = True
     return reader.digest if reader.try_dump(part) else None

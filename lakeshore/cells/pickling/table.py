@@ -69,6 +69,8 @@ class Table:
     is_for_call : bool
         Whether the digest identifies a call. Schedules store such digests, so the functions and instances
         of the user's modules count by their names.
+    is_for_any_folder : bool
+        Whether the other process may have another working directory, as the worker of a call may.
     is_for_ranks : bool
         Whether each rank must keep what its own import of an editable package computes, such as its device.
     guessed_modules : set of str
@@ -113,6 +115,7 @@ class Table:
         self.failures: list[tuple[range, str]] = []
         self.summaries: dict[int, tuple[Any, ...]] = {}
         self.is_for_call = False
+        self.is_for_any_folder = False
         self.is_for_ranks = False
         self.guessed_modules: set[str] = set()
         self.is_for_one_pass = False
