@@ -15,8 +15,3 @@ def items_in(cached: Any) -> list[tuple[Any, Any]]:
     # Each entry gives its key, its result and its class, in this order.
     start = 1 if parts[0] is type(cached) else 0
     return [(parts[index], parts[index + 1]) for index in range(start, start + 3 * info.currsize, 3)]
-
-
-def results_in(cached: Any) -> list[Any]:
-    """Return the results in a cache."""
-    return [result for _, result in items_in(cached)]

@@ -12,7 +12,6 @@ from importlib.machinery import BuiltinImporter, ModuleSpec
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
-from lakeshore import wire
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.base.integrations.imports import patched
@@ -38,7 +37,7 @@ from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import working_folder
 from lakeshore.shipping.moved_paths import moved
 from lakeshore.wire.origin import is_submitted_call
-from lakeshore.wire.parcel_calls import FUNCTION, CallParcel, Packed, kernel_of
+from lakeshore.wire.parcel_calls import FUNCTION, CallParcel, kernel_of
 from lakeshore.wire.parcel_records import Kind, Record, label_of
 from lakeshore.worker.children.outdated import OutdatedProcess
 from lakeshore.worker.running import loading
@@ -68,10 +67,6 @@ class ParcelCall:
         self._main = ModuleType("__main__")
         self._records: list[StoredRecord] = []
 
-    def _read(self, packed: Packed) -> Any:
-        data = bytes(self._state.open(packed)) if isinstance(packed, str) else packed
-        return wire.unpack(data, self._state.open)
-
     def _open(self, mount: Mount | None, *, may_move: bool) -> None:
         """Prepare the process. This runs none of the job's code.
 
@@ -87,7 +82,7 @@ class ParcelCall:
             transport.check_runtime(
                 fn["qualname"], fn["runtime"], exact=state.rules.runtime_policy == "strict"
             )
-        self._head: Head = self._read(option["head"])
+        self._head: Head = bundle.read(option["head"], state.open)
         head = self._head
         is_near = moved.get() is None and mount is None and has_files_of(head["machine"])
         path = list(map(os.fsdecode, head["path"])) if is_near else []
@@ -150,7 +145,7 @@ class ParcelCall:
         lazy_imports.declare(head["pending_imports"])
         with tolerating("record the job's modules"):
             module_origins.record_new()
-        stored = [*head["records"], *map(self._read, option["records"])]
+        stored = [*head["records"], *(bundle.read(each, self._state.open) for each in option["records"])]
         self._records = sorted((StoredRecord(*each) for each in stored), key=lambda each: each.index)
         values = self._values()
         args, kwargs = loading.arguments(self._state.envelope, self._state.open)

@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis.modules import is_own, names_installed_module, namespace_of
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import posix
-from lakeshore.base.integrations.features import HEAP_TYPE
+from lakeshore.base.integrations.features import HEAP_TYPE, Feature
 from lakeshore.base.integrations.registry import package_of
 from lakeshore.base.locks import RLock
 
@@ -60,6 +60,15 @@ class Place(NamedTuple):
         except (AttributeError, LookupError, TypeError):
             return None
         return value
+
+
+TEXT_MARKERS: Final = Feature[Place]("functions")
+"""The strings that a library or its users compare with ``is``. Only a parcel keeps their identity."""
+
+
+def places_of_texts() -> list[Place]:
+    """Return the places of the `TEXT_MARKERS` of Python and of the loaded libraries."""
+    return [Place("argparse", ("SUPPRESS",)), *TEXT_MARKERS.active()]
 
 
 def _part_of(value: Any, step: str | int) -> Any:

@@ -22,7 +22,7 @@ from lakeshore.analysis.source_scan import sets_up
 from lakeshore.base import hooks
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
-from lakeshore.functions import capture, marker_texts, submitter
+from lakeshore.functions import capture, markers, submitter
 from lakeshore.functions.pickler import Pickler
 from lakeshore.functions.project.import_path import has_entry
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME, READS_PACKAGE_DATA, parts_of, strings_among
@@ -112,7 +112,7 @@ class PlainPickler(Pickler):
             check_texts(bytecode.string_literals(function.__code__), function.__globals__)
         if not packages.isdisjoint(_FIND_BY_NAME) or any(map(_is_users, packages)):
             raise NeedsParcel
-        if any(registry.package_of(module) in packages for module, _ in marker_texts.places()):
+        if any(registry.package_of(module) in packages for module, _ in markers.places_of_texts()):
             raise NeedsParcel
         return Uses(frozenset(packages), needs_modules)
 

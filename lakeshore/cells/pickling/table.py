@@ -23,8 +23,7 @@ from lakeshore.base.start_up import collector_paused
 from lakeshore.cells import arrays
 from lakeshore.cells.opened import writers
 from lakeshore.cells.pickling import passes
-from lakeshore.functions import marker_texts
-from lakeshore.functions.markers import Place
+from lakeshore.functions.markers import Place, places_of_texts
 
 LONG_TEXT: Final = 64 * 1024
 """Strings and bytes of at least this length are numbered too, so that they are sent only once."""
@@ -196,7 +195,7 @@ class Table:
     @functools.cached_property
     def text_markers(self) -> dict[object, Place]:
         """The places of the strings that libraries compare with ``is``."""
-        return {place.read(): place for place in marker_texts.places()}
+        return {place.read(): place for place in places_of_texts()}
 
     def anchors(self) -> arrays.Anchors:
         """Return the numbered arrays that other arrays may be views of, with the devices' current data."""

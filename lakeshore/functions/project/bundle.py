@@ -80,8 +80,8 @@ _bundles: dict[Stored, Bundle] = {}
 
 
 def read(stored: Stored, open_content: OpenContent) -> Any:
-    """Return the value of a part of a project."""
-    return wire.unpack(bytes(open_content(stored)) if isinstance(stored, str) else stored)
+    """Return the value of a part of a call."""
+    return wire.unpack(bytes(open_content(stored)) if isinstance(stored, str) else stored, open_content)
 
 
 def bundle_in(stored: Stored | None, open_content: OpenContent) -> Bundle:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from lakeshore.analysis import bytecode
-from lakeshore.analysis.caches import results_in
+from lakeshore.analysis.caches import items_in
 from lakeshore.analysis.parts import CACHED_FUNCTION
 from lakeshore.analysis.primitives import ATOMS, PLAIN_TYPES
 from lakeshore.base.integrations import libraries
@@ -151,7 +151,9 @@ def check_cache(cached: Any) -> None:
         return
     functions = [layer for layer in layers_of(cached) if hasattr(layer, "__code__")]
     code = UserCode([Code(function.__code__, function.__globals__) for function in functions])
-    if any(map(_UNREPEATABLE.search, code.identifiers)) or any(map(_may_change, results_in(cached))):
+    if any(map(_UNREPEATABLE.search, code.identifiers)) or any(
+        _may_change(each) for _, each in items_in(cached)
+    ):
         raise Obstacle(
             f"the results that `lru_cache` keeps for `{cached.__name__}` cannot be saved, and may differ if "
             "they are computed again. Keep them in a dict instead"
