@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.modules import loaded_own_modules
 from lakeshore.base.integrations.imports import patched
-from lakeshore.base.patching import tolerating
+from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.base.text import some
-from lakeshore.calls.changed import Changed
 from lakeshore.calls.head import Head, StoredRecord
 from lakeshore.calls.modules import SubmittedModules
 from lakeshore.cells import randomness, rebuild
+from lakeshore.cells.call_changes import Changed, watched
 from lakeshore.cells.clients import lending, received, releasing, standard
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import MISSING, Table, without_collections
@@ -214,7 +214,8 @@ class ParcelCall:
         else:
             self._table.truncate(1)  # the function may free its arguments
         try:
-            yield
+            with Assigned(watched, changed):
+                yield
             # The tasks of a pool may share a module's connection, and a later one may commit.
             lending.check_committed(
                 None if is_submitted_call(state.envelope.cfg) else received.collected.get()

@@ -33,7 +33,7 @@ from lakeshore.errors import DispatchError, PickleRefused, UnpackError
 from lakeshore.functions.transport import check_runtime
 from lakeshore.operations.saving import may_have_snapshots
 from lakeshore.operations.stored import Ending
-from lakeshore.operations.summary import has_only_snapshots, is_resumable_call
+from lakeshore.operations.summary import is_resumable_call
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import check_variables
@@ -118,11 +118,6 @@ def _read(plane: Plane, id: str, *, now: bool) -> _Source:
     check_variables(row)
     if row["state"] in TERMINAL:
         return _read_finished(plane, row)
-    if not now and has_only_snapshots(plane, id):
-        raise DispatchError(
-            f"job {id} is still {row['state']}, and a function keeps no variables once it has returned. Get "
-            "those of its latest snapshot with now=True (--now for %lakeshore load)."
-        )
     if not now:
         raise DispatchError(
             f"job {id} is still {row['state']}. Its variables are not stored until it finishes. Wait for "
@@ -143,25 +138,29 @@ def _envelope(plane: Plane, id: str) -> wire.Envelope:
 
 
 def _read_finished(plane: Plane, row: JobRow) -> _Source:
-    stored = Stored(plane, row["id"])
-    if not has_only_snapshots(plane, row["id"]):  # a cancelled cell may still be storing its variables
-        stored.read_all(row)
+    id, has_succeeded = row["id"], row["state"] == State.SUCCEEDED
+    stored = Stored(plane, id)
+    # Only the snapshot of a call has its local variables.
+    is_call = not has_succeeded and is_resumable_call(plane, id) and "keep" not in _envelope(plane, id).cfg
+    if is_call:
+        stored.read()
+    else:
+        stored.read_all(row)  # a cancelled cell may still be storing its variables
+    if (is_call or not (has_succeeded or stored.is_complete)) and (source := _read_snapshot(plane, row)):
+        return source
     if stored.is_complete:
         assert stored.ending is not None
         return _Source(stored.ending, stored.parcel, snapshot=None)
-    source = None if row["state"] == State.SUCCEEDED else _read_snapshot(plane, row)
-    if source is None and row["state"] != State.SUCCEEDED and is_resumable_call(plane, row["id"]):
-        raise DispatchError(
-            f"job {row['id']} ({row['state']}) has no stored variables, because it ended without a snapshot. "
-            f"If the job has raised an exception, `%lakeshore debug {row['id']}` shows its variables."
+    why = (
+        ". A cell stores them when it ends or takes a snapshot, and a call stores only the notebook's "
+        f"variables that it has changed. `%lakeshore result {id}` gives what it has returned."
+    )
+    if is_call:
+        why = (
+            ", because it ended without a snapshot. If the job has raised an exception, "
+            f"`%lakeshore debug {id}` shows its variables."
         )
-    if source is None:
-        raise DispatchError(
-            f"job {row['id']} ({row['state']}) has no stored variables. A job stores variables only if it "
-            "runs a single notebook cell, and only when that cell ends or takes a snapshot. A job that calls "
-            "a function stores a result instead. With --resume, it also has snapshots until it succeeds."
-        )
-    return source
+    raise DispatchError(f"job {id} ({row['state']}) has no stored variables{why}")
 
 
 def _read_snapshot(plane: Plane, row: JobRow) -> _Source | None:

@@ -8,6 +8,7 @@ from typing import Final
 
 from lakeshore.notebook import detached_workers, job_refs
 from lakeshore.operations.saving import is_cell, saving_of
+from lakeshore.operations.summary import is_resumable_call
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.workers import absence
@@ -18,12 +19,14 @@ _WORKER_SECONDS: Final = 1.0
 
 
 def last_save(plane: Plane, id: object) -> str:
-    """Return when an unfinished cell's job was last saved, such as "saved 2 min ago", or else ""."""
+    """Return when an unfinished job was last saved, such as "saved 2 min ago", or else ""."""
     row = None
     if isinstance(id, str):
         with contextlib.suppress(ValueError):  # the user has assigned another text to `_lakeshore`
             row = plane.get(id)
-    return "" if row is None else saving_of(plane, row).text(row)
+    if row is None:
+        return ""
+    return saving_of(plane, row, is_resumable_call=is_resumable_call(plane, row["id"])).text(row)
 
 
 def wait_with_workers(plane: Plane, ids: list[str]) -> None:

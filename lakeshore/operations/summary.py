@@ -388,12 +388,6 @@ def listed_envelope(plane: Plane, id: str) -> wire.Envelope | None:
     return outlined(plane.envelope(id) or b"")
 
 
-def has_only_snapshots(plane: Plane, id: str) -> bool:
-    """Return whether a job has variables in its snapshots, but stores none at its end."""
-    envelope = listed_envelope(plane, id)
-    return envelope is not None and resumable.resumes(envelope.fn) and "keep" not in envelope.cfg
-
-
 def is_resumable_call(plane: Plane, id: str) -> bool:
     """Return whether a job is a call that was submitted with the option ``resume``."""
     envelope = listed_envelope(plane, id)

@@ -157,7 +157,8 @@ def train():
 """
     notebook.enter({}, PAUSE, "losses = []", train)
     with paused(notebook, "train()") as job:
-        assert "--now" in notebook.kernel.run("%lakeshore load job").error_text
+        waiting = notebook.kernel.run("%lakeshore load job", once="--now", then=notebook.kernel.interrupt)
+        assert "To load that snapshot instead, add --now" in waiting.text
         text = notebook.kernel.run("%lakeshore load job --now").text
         assert "`log` is not available" in text
         assert "own copy of the notebook's losses" in text.replace("`", "")

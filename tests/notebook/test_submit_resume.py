@@ -358,6 +358,30 @@ def train():
     assert re.search("its-own.txt.*Files that only other jobs write are not affected", notes_of(notebook))
 
 
+CHANGING = """
+early, late, passed, read, best = [], [], {"steps": []}, [1], None
+steps = passed["steps"]
+def train(argument):
+    global best
+    early.append(read[0])
+    best = "early"
+    for step in range(6):
+        reached(step, *crashes)
+        argument["steps"].append(step)
+    late.append(2)
+"""
+
+
+@pytest.mark.parametrize("crashes", [(), (3,), (2, 4)])
+def test_load_gives_the_changes_of_all_attempts(notebook, crashes):
+    notebook.enter({}, CRASH, CHANGING, f"crashes = {crashes}")
+    notebook.submit("train(passed)", flags="-q --resume")
+    notebook.ok("read = 'newer'", "%lakeshore load job")
+    assert [times_run(notebook, step) for step in range(6)] == [1 + (step in crashes) for step in range(6)]
+    assert notebook.kernel.value("(early, late, read, best)") == ([1], [2], "newer", "early")
+    assert notebook.kernel.value("(steps, steps is passed['steps'])") == (list(range(6)), True)
+
+
 def test_a_function_with_its_own_checkpoints_keeps_them(notebook):
     notebook.enter({}, CRASH, DIRECTLY)
     notebook.ok(

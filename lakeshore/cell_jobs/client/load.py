@@ -15,7 +15,7 @@ from lakeshore.cell_jobs.variables import load_into, require_consent
 from lakeshore.notebook.selection import find_sweep
 from lakeshore.notebook.tables import say
 from lakeshore.notebook.waiting import after_waiting, last_save, wait_with_workers
-from lakeshore.operations.summary import has_only_snapshots, name_of
+from lakeshore.operations.summary import name_of
 from lakeshore.planes.contract import Plane
 
 
@@ -23,8 +23,7 @@ def load(shell: Any, options: argparse.Namespace, names: dict[str, Any]) -> None
     """Wait for a job, and load its variables into the notebook. Of several jobs, take the best."""
     plane, ids = _jobs(shell, options, names)
     require_consent(shell, plane, is_given=options.allow_pickled)
-    # A call has no variables once it has returned, so there is nothing to wait for.
-    if not options.now and not (len(ids) == 1 and has_only_snapshots(plane, ids[0])):
+    if not options.now:
         saved = last_save(plane, ids[0]) if len(ids) == 1 else ""
         if saved:
             say([f"waiting for the job, which was {saved}. To load that snapshot instead, add --now"])

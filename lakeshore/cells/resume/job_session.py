@@ -148,7 +148,8 @@ class JobSession(Session):
         return f"the cell resumed at line {state['line']} from its snapshot of {when}"
 
     @accesses.unobserved()
-    def _load(self, state: State) -> None:
+    def _load(self, state: State) -> dict[str, Any]:
+        """Restore a state, and return its values apart from the variables."""
         self._add_library_aspects()
         # Another release, or a worker with other integrations, may have had other aspects.
         saved = [aspect for aspect in self._aspects if variables.name_of(aspect) in state["facts"]]
@@ -162,6 +163,7 @@ class JobSession(Session):
         self.flow.resume(position.activations(state["frames"], values, self.namespace))
         for aspect in reversed(saved):
             aspect.restore(values[variables.name_of(aspect)])
+        return values
 
     def start_again(self, reason: str) -> NoReturn:
         """End this process, and let the next attempt start at the first line."""

@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NoReturn
 
+from lakeshore.cells.call_changes import watched
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.changes import Changes
 from lakeshore.cells.pickling.table import Table
@@ -20,6 +21,7 @@ from lakeshore.cells.resume.process.sources import Sources
 from lakeshore.cells.resume.snapshots import Snapshot, State
 from lakeshore.operations.stored import SavingReport
 from lakeshore.tracking.reads import Reads
+from lakeshore.wire.parcel_records import Kind
 from lakeshore.worker.children import gpu_use
 from lakeshore.worker.output import Sink
 
@@ -29,6 +31,8 @@ KWARGS: Final = "_lakeshore_kwargs"
 ADVANCE: Final = "__lakeshore_advance__"
 CODE: Final = f"{RESULT} = {FUNCTION}(*{ARGS}, **{KWARGS})\nwhile {ADVANCE}():\n    pass\n"
 """The cell. Snapshots contain the numbers of its statements, and the names of its variables."""
+_NOTEBOOKS: Final = Kind.CELL.name_for("the notebook's ")
+_CHANGED: Final = Kind.CELL.name_for("the changed variables")
 _THE_CELL: Final = re.compile(r"\b([Tt]he (resumed )?)cell\b")
 
 
@@ -97,6 +101,10 @@ class CallSession(JobSession):
     def _position(self, point: Point, *, is_in_call: bool) -> Position:
         at = super()._position(point, is_in_call=is_in_call)
         at.dispensable |= {FUNCTION, ARGS, KWARGS}  # the function's own variables have what it still needs
+        if (changed := watched.get()) is not None:
+            data, at.values[_CHANGED] = changed.saved()
+            at.values |= {_NOTEBOOKS + name: value for name, value in data.items()}
+            at.dispensable |= {_NOTEBOOKS + name for name in data}
         return at
 
     def _why_delayed(self, point: Point) -> str:
@@ -109,11 +117,15 @@ class CallSession(JobSession):
             )
         return "the function cannot be saved while it runs. Split its work into the iterations of a loop"
 
-    def _load(self, state: State) -> None:
+    def _load(self, state: State) -> dict[str, Any]:
         # The snapshot has every variable that still existed, and the originals may be as large as a model.
         for name in variables_in(self.namespace):
             del self.namespace[name]
-        super()._load(state)
+        values = super()._load(state)
+        if (changed := watched.get()) is not None:
+            data = {n.removeprefix(_NOTEBOOKS): v for n, v in values.items() if n.startswith(_NOTEBOOKS)}
+            changed.resume(data, values.get(_CHANGED, []))
+        return values
 
     def _resumed(self, state: State, when: str) -> str:
         return f"the job resumed from its snapshot of {when}"
