@@ -358,7 +358,7 @@ def test_a_submitted_cell_keeps_its_variables(k, flag, kept):
 def test_keep_none_stores_nothing_and_says_so(k):
     k.ok(RUN + "pass")
     assert "discarded" in k.run("%%lakeshore submit q --wait --keep none\nmodel = 1\nloss = 2").text
-    assert k.run("%lakeshore load _lakeshore").error == "DispatchError"
+    assert "--keep excluded it" in k.run("%lakeshore load _lakeshore").text
 
 
 def test_large_variables_are_stored_once_and_changed_in_place(k):
