@@ -10,7 +10,6 @@ import functools
 import os
 import re
 import sys
-from collections.abc import Container
 from pathlib import PurePath
 from types import CellType, FunctionType, GeneratorType, ModuleType, SimpleNamespace
 from typing import Any, Final
@@ -101,9 +100,8 @@ def _changed_parts(origin: Origin, place: Place, can_send: CanSend) -> _Parts | 
         )
     if not survives_copying(place.owner, place.value):
         return None
-    written = unobserved.uses_so_far(()).written
     with leaving_clients():
-        return _parts_of(place.value, can_send, (), written if place.path.split(".")[-1] in written else ())
+        return _parts_of(place.path.split(".")[-1], place.value, can_send, ())
 
 
 def _table_of(value: Any) -> Any:
@@ -113,12 +111,10 @@ def _table_of(value: Any) -> Any:
     return value if issubclass(kind, dict) else getattr(value, "__dict__", None) if is_plain else None
 
 
-def _parts_of(
-    value: Any, can_send: CanSend, outer: tuple[int, ...], assigned: Container[str]
-) -> _Parts | None:
+def _parts_of(name: object, value: Any, can_send: CanSend, outer: tuple[int, ...]) -> _Parts | None:
     """Return what can be sent of a dict or an object, such as the settings beside a connection.
 
-    The other process has its own value for the rest, unless the notebook has `assigned` that key.
+    The other process has its own value for the rest, unless the notebook has assigned that key.
     """
     table = _table_of(value)
     if table is None or not can_send(list(table)):
@@ -129,9 +125,9 @@ def _parts_of(
             parts.append((key, ()))
         elif can_send(item):
             parts.append((key, () if is_possible_credential(str(key), item) else (item,)))
-        elif (inner := _parts_of(item, can_send, (*outer, id(value)), assigned)) is not None:
+        elif (inner := _parts_of(key, item, can_send, (*outer, id(value)))) is not None:
             parts.append((key, (None, inner)))
-        elif type(key) in (str, int) and str(key) in assigned:
+        elif f"{name}.{key}" in unobserved.uses_so_far(()).written:
             return None
         elif type(item) is GeneratorType or (type(item) is list and any(map(can_send, item))):
             return None  # the change may be in there

@@ -8,6 +8,7 @@ import functools
 import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +27,8 @@ class Uses:
     Attributes
     ----------
     written : set of str
-        The names in the targets of its assignments, such as the three of ``lab.CFG["lr"] = 1``.
+        The names in the targets of its assignments, such as ``lab`` and ``CFG`` in ``lab.CFG["lr"] = 1``.
+        Each of its keys follows the name of its container, as in ``CFG.lr``.
     """
 
     mentioned: set[str] = field(default_factory=set)
@@ -125,7 +127,8 @@ class _Source:
                 case ast.Name(id=name, ctx=ast.Load()) | ast.Attribute(attr=name, ctx=ast.Load()):
                     uses.mentioned.add(name)
                 case ast.Attribute() | ast.Subscript(ctx=ast.Store() | ast.Del()):
-                    uses.written.update(_names_in(node))
+                    steps = pairwise(_names_in(node, has_keys=True))
+                    uses.written.update(_names_in(node), (f"{outer}.{key}" for key, outer in steps))
                 case ast.AugAssign(target=ast.Name(id=name)):  # it may change an imported array in place
                     uses.mentioned.add(name)
                 case ast.alias(name=name, asname=str()):
@@ -155,12 +158,12 @@ class _Source:
                 self.add(parse_cell(text), uses)
 
 
-def _names_in(node: ast.expr) -> Iterator[str]:
-    """Yield the names and keys in an expression such as ``lab.CFG["model"].width``, from right to left."""
+def _names_in(node: ast.expr, *, has_keys: bool = False) -> Iterator[str]:
+    """Yield the names in an expression such as ``lab.CFG["model"].width``, from right to left."""
     while isinstance(node, (ast.Attribute, ast.Subscript)):
         if isinstance(node, ast.Attribute):
             yield node.attr
-        elif isinstance(node.slice, ast.Constant):
+        elif has_keys and isinstance(node.slice, ast.Constant):
             yield str(node.slice.value)
         node = node.value
     if isinstance(node, ast.Name):
