@@ -17,6 +17,7 @@ from lakeshore import wire
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.editable import is_editable, roots_of, version_of
 from lakeshore.base import own_programs
+from lakeshore.base.integrations import libraries
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import encodable
 from lakeshore.cells.clients import lending
@@ -238,10 +239,13 @@ def _load(
     rest = parcel.only(lambda record: record.name not in is_live and not Kind.BESIDE.includes(record.name))
     others: dict[str, Any] = {}
     notes = []
+    modules = {name: label_of(name) for name in cell["firm"] if Kind.MODULE.includes(name)}
+    # A lazy module may have failed to load in the notebook too.
+    modules = {name: m for name, m in modules.items() if m not in sys.modules or libraries.loaded(m)}
     for name, value, error in chain(
         live, defining(unpack(rest.mapped(sink.content.open), table), table.namespace)
     ):
-        lacks_state = Kind.MODULE.includes(name) and name in cell["firm"] and label_of(name) in sys.modules
+        lacks_state = modules.get(name) in sys.modules
         if error is not None and (name in cell["required"] or Kind.HELD.includes(name) or lacks_state):
             raise _load_error(name, error) from error
         if error is not None:
