@@ -7,10 +7,12 @@ never the last ones. Nothing is unpickled.
 from __future__ import annotations
 
 import math
+import re
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Any, Final
 
 from msgpack import ExtType
@@ -22,7 +24,6 @@ from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress, Yielded, add_numbers, number_of
 from lakeshore.metrics.reports import Reported
 from lakeshore.metrics.usage import Usage
-from lakeshore.operations.definitions import definitions_in
 from lakeshore.operations.frames import VALUE, frame_in, newest_of, starts_attempt, value_in
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import Newest
@@ -51,6 +52,9 @@ _POINTS, _OUTLINE = b"\xa6points", b"\xa7outline"
 """The first key of two kinds of value in a progress journal. See `lakeshore.metrics.reports`."""
 _HEAD: Final = 24
 """The first key of a frame's value is within this many bytes."""
+_DEFINITION: Final = re.compile(r"^(?:@|def |async def |class ).*(?:\n(?:[ \t)].*|$))*", re.MULTILINE)
+"""A decorator, a function or a class at the top level. Other statements may contain credentials."""
+_SEARCHED_CHARACTERS: Final = 100_000
 
 
 @dataclass(slots=True)
@@ -343,3 +347,25 @@ def metric_keys(jobs: Iterable[SweepJob]) -> list[str]:
             says_more = key not in job.arguments or job.arguments[key] != metric.value
             metrics[key] = metrics.get(key, False) or says_more
     return [key for key, says_more in metrics.items() if says_more]
+
+
+def definitions_in(envelope: wire.Envelope) -> str | None:
+    """Return the definitions in the other cells that a job needs, and the versions of the user's modules.
+
+    Return None if they are unknown, because the job is not that of a ``%%lakeshore run`` cell.
+    """
+    try:
+        cell: Any = load_small(bytes(envelope.kwargs))["cell"]
+        texts = [text for file, (_, text) in cell["sources"].items() if file != cell["file"]]
+        modules = cell["identity"].get("used_modules", {})
+        versions = [f"import {name}  # version {digest.hex()[:8]}" for name, digest in modules.items()]
+        # Their order in the notebook is not known, and running a cell again gives it another number.
+        parts = [*sorted(versions), *sorted(map(_definitions, texts))]
+    except Exception:  # noqa: BLE001 - an outline, or bytes that another program wrote
+        return None
+    return sys.intern("\n".join(parts))
+
+
+@lru_cache(maxsize=64)  # the jobs of a sweep have the same cells
+def _definitions(text: str) -> str:
+    return "\n".join(map(str.rstrip, _DEFINITION.findall(text[:_SEARCHED_CHARACTERS])))

@@ -29,12 +29,12 @@ from lakeshore.agent import control, ownership
 from lakeshore.agent.bridge import Bridge
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
-from lakeshore.agent.slurm.clock import Clock
 from lakeshore.agent.slurm.commands import own_allocation
 from lakeshore.agent.slurm.endings import LAST_CALL, LIMIT_IS_NEAR
 from lakeshore.agent.slurm.messages import REPORT, Orders, Report
 from lakeshore.agent.workers import Workers
 from lakeshore.base import gpus
+from lakeshore.base.locks import Lock
 from lakeshore.base.text import duration
 from lakeshore.errors import DispatchError, LakeshoreError
 from lakeshore.planes.http import HttpDispatch
@@ -58,6 +58,9 @@ _WHOLE: Final = 0.75
 _GIVEN_GPUS: Final = ("SLURM_JOB_GPUS", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
 
 _log = logging.getLogger("lakeshore.agent")
+_TICK_SECONDS: Final = 0.5
+_GAP_SECONDS: Final = 3.0
+"""If the clock was not read for this long, the process was stopped. SIGSTOP cannot be handled."""
 
 
 class Margins(NamedTuple):
@@ -299,3 +302,27 @@ class _Node:
         owner = ownership.current(layout)
         if owner is not None and owner.allocation is not None and owner.allocation == own_allocation():
             control.stop(layout, workers=False)
+
+
+class Clock:
+    """The seconds for which this process has been allowed to run."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._seconds = 0.0
+        self._read_at = time.monotonic()
+        threading.Thread(target=self._tick, name="lakeshore-clock", daemon=True).start()
+
+    def now(self) -> float:
+        """Return the clock's time."""
+        with self._lock:
+            before = self._read_at
+            self._read_at = time.monotonic()
+            if self._read_at - before < _GAP_SECONDS:
+                self._seconds += self._read_at - before
+            return self._seconds
+
+    def _tick(self) -> None:
+        while True:
+            time.sleep(_TICK_SECONDS)
+            self.now()

@@ -5,25 +5,29 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from collections.abc import Collection, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, Final, NamedTuple
 
 from lakeshore.analysis import lazy_imports
 from lakeshore.cell_jobs.client.holders import old_holders
-from lakeshore.cell_jobs.client.stale import stale_note
 from lakeshore.cell_jobs.held import unloadable
 from lakeshore.cell_jobs.held.job_results import JobResults
 from lakeshore.cells.ending import Applied, apply, variables_in
 from lakeshore.cells.oversized_results import groups_of
 from lakeshore.cells.parcel import PROGRESS_BAR, Parcel
+from lakeshore.cells.pickling.changes import names_holding
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.reachable import parts_of
 from lakeshore.cells.resume.inspection import drop_live
 from lakeshore.cells.settings import early_settings, environment, loggers, process_settings
 from lakeshore.cells.shell import apply_settings
+from lakeshore.functions.capture import path_to
 from lakeshore.notebook.notes import listed
 from lakeshore.operations.stored import Ending
 from lakeshore.wire.parcel_records import MODULES
+
+_MOST_PARTS: Final = 4
+"""With more outdated objects than this, the note names whole variables."""
 
 
 class Taken(NamedTuple):
@@ -105,3 +109,29 @@ def _displaced_variables(applied: Applied, table: Table, changed: list[Any]) -> 
     }
     values = variables_in(table.namespace).values()
     return [value for value in values if id(value) in former and not table.is_constant(type(value))]
+
+
+def stale_note(numbers: Collection[int], variables: Mapping[str, Any], table: Table) -> str:
+    """Return a note that names the outdated parts of the variables, since their other parts are current."""
+    holders = {name: variables[name] for name in names_holding(numbers, variables, table)}
+    parts = []
+    if len(numbers) <= _MOST_PARTS:
+        parts = [_shortest_path(table.objects[number], holders) for number in numbers]
+    if parts and all(parts):
+        return (
+            f"the cell's changes to {listed(parts)} could not be applied in the notebook. "
+            "Its other changes were applied"
+        )
+    subject = listed(holders) or "an object"
+    return f"some or all of the cell's changes to {subject} could not be applied in the notebook"
+
+
+def _shortest_path(obj: object, variables: Mapping[str, Any]) -> str:
+    """Return an expression for an object within one of the variables, or "" if none is found."""
+    paths = []
+    for name, value in variables.items():
+        with contextlib.suppress(Exception):  # the search reads attributes of the user's objects
+            path = path_to(value, obj)
+            if path is not None:
+                paths.append(name + path)
+    return min(paths, key=len, default="")

@@ -6,14 +6,17 @@ import argparse
 import contextlib
 import itertools
 import math
+import os
 import shlex
 import sys
 from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
 from typing import Any, Protocol
 
 from IPython.core.error import UsageError
 
-from lakeshore import wire
+from lakeshore import settings, wire
+from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.top_values import name_of
 from lakeshore.cell_jobs.client import background
 from lakeshore.cell_jobs.client.apply_result import held_variables_of
@@ -23,7 +26,6 @@ from lakeshore.cell_jobs.client.submission import Prepared, Submitter
 from lakeshore.cell_jobs.reuse.cell_identity import point_tag
 from lakeshore.cell_jobs.sweeps.axes import JOB_LIMIT, MOST_JOBS, Grid, Point
 from lakeshore.cell_jobs.sweeps.earlier import Reuse
-from lakeshore.cell_jobs.sweeps.folders import baseline
 from lakeshore.cell_jobs.sweeps.loading import Swept
 from lakeshore.cells import generators
 from lakeshore.cells.parameters import parameters_of
@@ -31,7 +33,14 @@ from lakeshore.cells.settings import process_settings
 from lakeshore.notebook.notes import listed
 from lakeshore.operations import summary
 from lakeshore.operations.members import Members
+from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
+from lakeshore.shipping.own_folders.baseline import take
+from lakeshore.shipping.own_folders.callers import with_functions
+from lakeshore.shipping.own_folders.intentions import only_inserts
+from lakeshore.shipping.own_folders.layout import Area, discard
+from lakeshore.shipping.own_folders.running import FolderOption
+from lakeshore.tracking.accesses import unobserved
 from lakeshore.wire.job_config import JobConfig
 
 
@@ -199,3 +208,35 @@ def _check_stored(inputs: Inputs) -> None:
             "that only in its worker's process. Create it in this cell, or run the earlier cell again "
             "without --keep."
         )
+
+
+@contextlib.contextmanager
+def baseline(
+    plane: Plane,
+    cell: Prepared,
+    namespace: dict[str, Any],
+    members: Members,
+    notes: list[str],
+) -> Iterator[JobConfig]:
+    """Keep the directory as it is for the jobs that the block submits. Yield their further options."""
+    store = capabilities(plane).path
+    option = FolderOption(area=None, store=None if store is None else str(store))
+    if tree := parse_source(cell.code.text):
+        option["only_inserts"] = only_inserts(with_functions(tree, namespace), if_exists=False)
+    with contextlib.ExitStack() as undo:
+        # Otherwise the first job takes the baseline, on its machine and after the jobs that it waits for.
+        if store is not None and os.name == "posix" and not (cell.after or cell.after_any):
+            try:
+                with unobserved():
+                    area = Area.of(Path.cwd(), settings.read().home)
+                    undo.callback(discard, area.baseline(members.first))
+                    ids = members.reused + members.ids()
+                    notes += take(area, members.first, Path.cwd(), ids, option["store"]).notes()
+            except OSError as error:
+                raise UsageError(
+                    f"the sweep could not keep the present state of its directory: {error}. Check that the "
+                    "disk has space."
+                ) from None
+            option["area"] = str(area.path)
+        yield {"own_folder": option}
+        undo.pop_all()

@@ -7,7 +7,7 @@
 `entries`        The user's functions and scripts that a library starts.
 `loops`          Save points within one statement, such as between the items of a comprehension.
 `journal`        The calls that libraries and pools have finished since the latest snapshot.
-`position`       Where the cell is: its active functions, loops and ``with`` blocks. `aliases` checks it.
+`position`       Where the cell is: its active functions, loops and ``with`` blocks.
 `pace`           When the next snapshot is due.
 `snapshots`      The stored format.
 `session`        Takes the snapshots of one attempt. `job_session` stores and restores those of a job.

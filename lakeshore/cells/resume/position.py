@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import ast
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from types import FrameType
+from types import BuiltinMethodType, FrameType
 from typing import Any, Final, NotRequired, TypedDict
 
 from lakeshore.analysis import function_copies
 from lakeshore.analysis.closed_names import closed_names
+from lakeshore.analysis.modules import is_users_module, namespace_of
+from lakeshore.analysis.syntax import called_name, last_name
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import scripts
 from lakeshore.cells.ending import generated_in
-from lakeshore.cells.resume import aliases, contexts
+from lakeshore.cells.resume import contexts
 from lakeshore.cells.resume.bodies import Activation, Point, where
 from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.loops.comprehensions import Comprehension, check_names
 from lakeshore.cells.resume.nodes import Slot
-from lakeshore.cells.resume.obstacles import CannotResume
+from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.places import Place, Target
 from lakeshore.cells.resume.started import inside
 from lakeshore.cells.scripts import Script
@@ -28,6 +33,7 @@ ITERATOR: Final = "the iterator of the loop"
 ITEMS: Final = "the items of the statement"
 """That of a loop within a statement."""
 _NO_STATEMENT: Final = -1
+_NAMESPACES: Final = ("__dict__", "globals", "locals", "vars")
 
 
 class StoredFrame(TypedDict):
@@ -96,7 +102,7 @@ def capture(flow: Flow, point: Point, namespace: dict[str, Any], *, is_in_call: 
     for body, place in points:
         slots = [*place.slots, *(slot for slot in place.progress if slot.key in flow.held)]
         operands = [flow.held[slot.key] for slot in slots if slot.kind == "operand"]
-        aliases.check(operands, place.statement, where(body, place.statement.lineno))
+        _check_aliases(operands, place.statement, where(body, place.statement.lineno))
         stored = _stored_frame(place, slots, is_in_call=is_in_call or body is not point.body)
         position.frames.append(stored)
         for slot in slots:
@@ -221,3 +227,44 @@ def _activation(
     activation.variables = chosen(stored["variables"])
     activation.cells = chosen(stored["cells"])
     return activation
+
+
+# An operand is pickled with the variables, so it stays a part of any variable that contains it. That does not
+# hold for the parts of objects whose pickles have them in another form, or for the containers of libraries.
+def _check_aliases(operands: Sequence[Any], statement: ast.stmt, line: str) -> None:
+    """Raise `Obstacle` if an operand of a statement, or the owner of such a method, is an alias."""
+    for operand in operands:
+        owner = operand.__self__ if type(operand) is BuiltinMethodType else operand
+        is_namespace = type(owner) is dict and _gets_namespace(statement)
+        if is_namespace or type(owner) is memoryview or _is_row(owner) or _is_of_library(owner, statement):
+            raise Obstacle(
+                f"the statement at {line} holds a part of another object, which cannot be saved. Assign the "
+                "result of its long call to a variable first"
+            )
+
+
+def _gets_namespace(statement: ast.stmt) -> bool:
+    """Return whether a statement gets the dict of an object's attributes, other than to unpack it."""
+    unpacked = {each.value for each in ast.walk(statement) if isinstance(each, ast.keyword) and not each.arg}
+    for node in ast.walk(statement):
+        name = called_name(node) if isinstance(node, ast.Call) else getattr(node, "attr", None)
+        if name in _NAMESPACES and node not in unpacked:
+            return True
+    return False
+
+
+def _is_row(value: Any) -> bool:
+    """Return whether a value is a row of a structured array."""
+    return registry.has_role(type(value), Role.SCALAR) and value.base is not None
+
+
+def _is_of_library(value: object, statement: ast.stmt) -> bool:
+    """Return whether a value is a library's global container that a statement names, such as `sys.path`."""
+    if type(value) not in (dict, list, set):
+        return False
+    names = set(map(last_name, ast.walk(statement)))
+    for module_name, module in sys.modules.copy().items():
+        found = namespace_of(module)
+        if any(found.get(name) is value for name in names) and not is_users_module(module_name):
+            return True
+    return False

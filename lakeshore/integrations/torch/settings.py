@@ -9,7 +9,8 @@ from typing import Any, Final
 from lakeshore.cells.generators import GLOBAL_GENERATORS, OBJECTS, Generator, derived_seed
 from lakeshore.cells.settings import unread
 from lakeshore.cells.settings.base import RECORDERS, SETTINGS, Setting, used_names
-from lakeshore.integrations.torch.devices import default_device, random_states
+from lakeshore.integrations.torch.devices import backends, random_states
+from lakeshore.integrations.torch.devices.backends import CPU
 from lakeshore.worker.cores import allowed_cores
 
 _DENORMAL: Final = sys.float_info.min / 2
@@ -25,12 +26,14 @@ _FLAGS: Final = (
 _ATTENTION_KERNELS: Final = ("flash", "mem_efficient", "math", "cudnn")
 _SMALL_SEED: Final = 2**32
 """PyTorch seeds itself with 64 random bits, and people choose smaller numbers."""
+_stands_for: Final[dict[str, str]] = {}
+"""The default device that this process was given, by the one that it uses instead."""
 
 
 def _get_settings(torch: Any) -> dict[str, Any]:
     readers = {
         "dtype": torch.get_default_dtype,
-        "device": lambda: default_device.read(torch),
+        "device": lambda: _get_device(torch),
         "grad": torch.is_grad_enabled,
         "deterministic": lambda: torch.are_deterministic_algorithms_enabled(),
         "warn_only": lambda: torch.is_deterministic_algorithms_warn_only_enabled(),
@@ -55,7 +58,7 @@ def _put_settings(torch: Any, value: dict[str, Any]) -> None:
     torch.set_default_dtype(value["dtype"])
     torch.set_grad_enabled(value["grad"])
     if "device" in value:
-        default_device.write(torch, value["device"])
+        _put_device(torch, value["device"])
     if changed & {"deterministic", "warn_only"}:
         torch.use_deterministic_algorithms(value["deterministic"], warn_only=value.get("warn_only", False))
     if "matmul" in changed and value["matmul"] is not None:
@@ -202,3 +205,26 @@ for _setting in (
 ):
     SETTINGS.add("torch", _setting._replace(is_sent=False))
 SETTINGS.add("torch.cuda", Setting("current GPU", _get_gpu, lambda m, gpu: m.set_device(gpu), is_sent=False))
+
+
+def _actual_device(torch: Any) -> str:
+    with contextlib.suppress(AttributeError):  # there is no default, or this version keeps it elsewhere
+        chosen = torch._GLOBAL_DEVICE_CONTEXT.device_context.device
+        if str(chosen) == "cuda" and not torch.cuda.is_initialized():
+            return "cuda:0"  # `get_default_device` would create a tensor to find the index
+    return str(torch.get_default_device()) if hasattr(torch, "get_default_device") else CPU
+
+
+def _get_device(torch: Any) -> str:
+    """Return the default device for another process."""
+    actual = _actual_device(torch)
+    return _stands_for.get(actual, actual)
+
+
+def _put_device(torch: Any, device: str) -> None:
+    """Make a device the default, or its substitute in this process."""
+    here = backends.choose([device])
+    if here != _actual_device(torch):  # any default but None slows down every call of PyTorch
+        torch.set_default_device(None if here == CPU else here)
+    _stands_for.clear()
+    _stands_for[here] = device

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import operator
 import pickle
@@ -14,7 +15,7 @@ from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.trained.left_behind import CanSend, stand_ins
-from lakeshore.integrations.torch import lost_graphs, paged
+from lakeshore.integrations.torch import lost_graphs
 from lakeshore.integrations.torch.devices import backends, cpu_copies, records, reducers
 
 _State = tuple[Any, dict[str, Any], dict[str, Any]]
@@ -248,7 +249,7 @@ def fill_tensor(tensor: Any, state: _State) -> None:
     torch = sys.modules["torch"]
     grad, attributes, members = state
     vars(tensor).update(attributes)
-    paged.allocate_again(tensor)
+    allocate_again(tensor)
     with _without_overrides():
         for name, value in members.items():
             object.__setattr__(tensor, name, value)
@@ -293,3 +294,24 @@ def _set_memory(target: Any, new: Any) -> None:
 
 def _place_of(tensor: Any) -> tuple[Any, ...]:
     return tensor.data_ptr(), tensor.shape, tensor.stride(), tensor.dtype, tensor.device
+
+
+# That state consists of CPU tensors in CUDA's managed memory: see ``get_paged`` in
+# bitsandbytes/functional.py. The optimizer passes each tensor with ``is_paged`` to CUDA, which ends the
+# process if the memory is ordinary.
+def allocate_again(tensor: Any) -> None:
+    """Move a rebuilt tensor into managed memory if it came from there.
+
+    A machine without a GPU has no such memory. The tensor then keeps its values and its ``page_deviceid``, so
+    it is paged again when it returns to a GPU.
+    """
+    if {"is_paged", "page_deviceid"} <= vars(tensor).keys():
+        tensor.is_paged = False
+        with contextlib.suppress(Exception):  # the error of a build without CUDA depends on its version
+            import torch
+
+            device = torch.device("cuda", tensor.page_deviceid % max(1, torch.cuda.device_count()))
+            functional = importlib.import_module("bitsandbytes.functional")
+            paged = functional.get_paged(*tensor.shape, dtype=tensor.dtype, device=device)
+            tensor.data = paged.copy_(tensor)
+            vars(tensor).update(vars(paged))

@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import re
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+import psutil
+
+from lakeshore.base.processes import tree
 from lakeshore.kernel.client import handover
 from lakeshore.kernel.client.line import Line
-from lakeshore.kernel.client.notebook_file import NotebookFile
+from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.client.waker import Waker
 from lakeshore.kernel.messages import Message
@@ -24,6 +30,9 @@ _PARTING_SECONDS: Final = 2.0
 """jupyter_client terminates a kernel that takes 2.5 seconds to shut down."""
 _LAST_FILES_SECONDS: Final = 4.0
 """It kills the kernel after 5 seconds."""
+_REFERENCE: Final = getattr(os, "O_PATH", os.O_RDONLY)
+"""Some network file systems refuse to rename a file that is open for reading."""
+_TRASH: Final = re.compile(r"/(\.Trash[^/]*|Trash/files)/")
 
 
 class Binding:
@@ -108,3 +117,44 @@ class Binding:
             await self.waker.withdraw()
         while is_useless and self.line.has_keeper:  # noqa: ASYNC110 - so that its files are closed by then
             await asyncio.sleep(0.02)
+
+
+class NotebookFile:
+    """Holds a descriptor of a kernel's notebook, whose present path the operating system knows."""
+
+    def __init__(self, record: KernelRecord) -> None:
+        self._record = record
+        self._descriptor: int | None = None
+
+    def follow(self) -> None:
+        """Bring the path and the inode in the record up to date."""
+        record = self._record
+        if record.notebook is None or self._is_at(record.notebook):
+            return
+        # A file that has not moved may have been replaced, as by git, or saved for the first time.
+        with contextlib.suppress(OSError), tree.UNLESS_UNREADABLE:
+            path = self._new_path(Path(record.notebook).suffix) or record.notebook
+            descriptor = os.open(path, _REFERENCE)
+            self.close()
+            self._descriptor = descriptor
+            record.notebook = path
+            record.inode = os.fstat(descriptor).st_ino
+            record.save()
+
+    def _is_at(self, path: str) -> bool:
+        if self._descriptor is not None:
+            with contextlib.suppress(OSError):
+                return os.path.samestat(os.fstat(self._descriptor), Path(path).stat())
+        return False
+
+    def _new_path(self, suffix: str) -> str | None:
+        """Return where the file is now, unless it was deleted or has become an editor's backup."""
+        files = () if self._descriptor is None else psutil.Process().open_files()
+        path = next((each.path for each in files if each.fd == self._descriptor), "")
+        return path if path.endswith(suffix) and not _TRASH.search(path) else None
+
+    def close(self) -> None:
+        """Let go of the file."""
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None

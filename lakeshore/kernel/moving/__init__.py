@@ -4,6 +4,5 @@
 `hint`      Tells a notebook that another of its kernels has newer variables.
 `transfer`  Copies the missing pieces of that kernel's newest save, through the relay.
 `endpoint`  Reads and writes those pieces on either machine.
-`arrival`   Adapts the paths in the save to the machine on which it is loaded.
 ==========  ================================================================================
 """

@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import os
 import signal
+import stat
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -15,10 +17,10 @@ from typing import Any, Final
 from ipykernel.ipkernel import IPythonKernel
 
 from lakeshore.base.patching import Patches
-from lakeshore.cells.resume.files import temporary
+from lakeshore.cells.resume import live
+from lakeshore.cells.resume.files import handles, temporary
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Ending, Plan, Start
-from lakeshore.kernel.process import restraints
 from lakeshore.kernel.process.keeper_link import KeeperLink
 from lakeshore.kernel.process.long_cells import LongCells
 from lakeshore.kernel.process.termination import leave_if_affected, outlast_termination
@@ -30,6 +32,7 @@ from lakeshore.worker.programs.attempt import Attempt
 
 _EXIT_SECONDS: Final = 2.0
 """The time for a save after ``exit()``. A restart allows as much."""
+_DELETIONS: Final = ("os.remove", "shutil.rmtree")
 
 
 class DurableKernel(IPythonKernel):  # type: ignore[misc]
@@ -68,7 +71,7 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             self._long_cells = LongCells(self, options.host, self._saver.progress)
         self.shell.execution_count = start.execution_count
         if start.is_trial:
-            restraints.restrain_trial()
+            restrain_trial()
             keeper.call("tried", self._saver.try_to_load())
             keeper.leave()
         if start.is_watched:
@@ -197,9 +200,45 @@ class DurableKernel(IPythonKernel):  # type: ignore[misc]
             if ending.keeps_variables:
                 temporary.disown()
             if not ending.is_requested:
-                restraints.restrain_exit()
+                restrain_exit()
 
 
 def _is_subshell() -> bool:
     """Return whether a subshell handles the request. JupyterLab sends the messages of widgets to one."""
     return threading.current_thread() is not threading.main_thread()
+
+
+def restrain_trial() -> None:
+    """Make this process the first to go if the memory runs out, and let it destroy no existing file."""
+    live.is_trial.set(True)
+    with contextlib.suppress(OSError):  # only Linux has it
+        Path("/proc/self/oom_score_adj").write_text("1000")
+    _protect_files((*_DELETIONS, "os.rename", "os.truncate", "open"))
+
+
+def restrain_exit() -> None:
+    """Let the exit handlers complete files, but delete none, since the notebook will go on using them."""
+    _protect_files(_DELETIONS)
+
+
+def _protect_files(events: tuple[str, ...]) -> None:
+    started_at = time.time() - 0.1  # the clock of a file system is coarser
+
+    def guard(event: str, arguments: tuple[Any, ...]) -> None:
+        if event not in events:
+            return
+        # A restored file gets its mode again, but with an opener that does not truncate it.
+        if event != "open" or (arguments[2] & os.O_TRUNC and sys._getframe(1).f_globals is not vars(handles)):
+            for path in arguments[: 2 if event == "os.rename" else 1]:
+                if _has_older_data(path, started_at):
+                    raise PermissionError(f"it would overwrite or delete {path}")
+
+    sys.addaudithook(guard)
+
+
+def _has_older_data(path: Any, moment: float) -> bool:
+    try:
+        found = Path(os.fsdecode(path)).stat()
+    except (OSError, TypeError):  # it is new, or a descriptor
+        return False
+    return found.st_ctime < moment and (found.st_size > 0 or stat.S_ISDIR(found.st_mode))

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import pickle
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from importlib.util import find_spec
 from itertools import chain
+from pathlib import Path
 from typing import Any, Final, NamedTuple, cast
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
+from lakeshore.base.patching import Assigned
 from lakeshore.cells import arrays, module_state
 from lakeshore.cells.clients import kinds
 from lakeshore.cells.opened import writers
@@ -41,7 +45,7 @@ from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.functions.finalizers import disarm
 from lakeshore.functions.project import module_origins
-from lakeshore.kernel.moving.arrival import with_own_paths
+from lakeshore.kernel.options import ORIGIN
 from lakeshore.kernel.process.job_setup import DefaultPlane, lost_workers
 from lakeshore.kernel.saving import background, completed, kept, programs, scratch, unloaded, versions
 from lakeshore.kernel.saving.assignments import Assignments
@@ -56,6 +60,8 @@ from lakeshore.kernel.saving.shell_state import RESULT, ShellState
 from lakeshore.kernel.saving.small_values import Pickled
 from lakeshore.kernel.saving.store import Store
 from lakeshore.kernel.saving.unloaded import UNLOADED, Unloaded
+from lakeshore.shipping.moved_paths import Move, moved
+from lakeshore.shipping.moved_values import MovedValues
 from lakeshore.wire.parcel_records import SHELL, Kind, Record, label_of
 from lakeshore.worker.children import gpu_use
 
@@ -454,3 +460,24 @@ class _HashInSteps:
 
     def digest(self) -> bytes:
         return self._hash.digest()
+
+
+@contextlib.contextmanager
+def with_own_paths(saves: Path, facts: ProcessFacts, namespace: dict[str, Any]) -> Iterator[None]:
+    """Adapt the facts of a save that another kernel has made, and the variables that the block loads."""
+    new = str(Path.cwd())
+    old = facts.get("first_folder", new)
+    if old == new or not (saves / ORIGIN).exists():
+        yield
+        return
+    is_mirrored = new.endswith(old) or old.endswith(new)  # the host then has the parent directory too
+    move = Move(old, new, ".." if is_mirrored else ".")
+    values = MovedValues(move)
+    values.to_host(facts)
+    for name, (file, _) in list(facts["sources"].items()):
+        package = name.partition(".")[0]
+        if not os.path.lexists(file) and (package in sys.modules or find_spec(package)):
+            del facts["sources"][name]  # this machine has the package in another place
+    with Assigned(moved, move):
+        yield
+    values.to_host(namespace)

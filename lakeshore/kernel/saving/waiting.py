@@ -15,24 +15,27 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from types import FrameType
+from types import FrameType, ModuleType
 from typing import Any, Final, Protocol
 
 from lakeshore import settings
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.analysis.scopes import COMPREHENSIONS
 from lakeshore.analysis.syntax import called_name
+from lakeshore.base.integrations.imports import patched
+from lakeshore.base.patching import Patches
 from lakeshore.base.posix import handling_signals
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.bodies import Point
 from lakeshore.cells.resume.flow import Flow
 from lakeshore.kernel.process.termination import terminate_at_time_limit
-from lakeshore.kernel.saving.last_output import reading_to_the_end
 from lakeshore.kernel.saving.repeating import AWAITED, FINISHED
 from lakeshore.tracking import accesses
 from lakeshore.tracking.outside import RUNS_PROGRAM, Outside
+from lakeshore.worker.patches.wrappers import around
 from lakeshore.worker.sigterm_effects import SIGNAL_WAIT, watch
 
 _UNSAVED: Final = "the progress of a program cannot be saved, so it must write its own checkpoints"
@@ -186,3 +189,20 @@ def _only_starts(statement: ast.stmt) -> bool:
     names = [called_name(node) for node in nodes if isinstance(node, ast.Call)]
     others = [name for name in names if not _WITHOUT_EFFECT.fullmatch(name)]
     return len(others) == 1 and bool(_STARTS.fullmatch(others[0]))
+
+
+# `Waiting` saves from within pexpect's ``select``, which then times out without another look at the terminal.
+# If the program has ended meanwhile, ``spawn.read_nonblocking`` reports the end and leaves its output unread.
+def reading_to_the_end() -> AbstractContextManager[None]:
+    """In the block, pexpect reads once more before it reports the end of a program's output."""
+    return patched({"pexpect.pty_spawn": _patch_pexpect})
+
+
+def _patch_pexpect(patches: Patches, module: ModuleType) -> None:
+    def read_again(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        try:
+            return original(*args, **kwargs)
+        except module.EOF:
+            return original(*args, **kwargs)
+
+    patches.add(lambda: module.spawn, "read_nonblocking", around(read_again))

@@ -5,7 +5,6 @@ Only the values that differ are loaded, so the time depends on the change, and o
 ============  ==========================================================================
 `command`     Recognizes the cells that ask for this.
 `timeline`    Knows which save has the state before each cell, and runs the command.
-`difference`  Compares two saves.
 `ties`        Finds what saved values share with unsaved ones, which an undo must not separate.
 `graphs`      Makes autograd graphs fail at the tensors that an undo replaces.
 `features`    What integrations add to these.

@@ -8,9 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from lakeshore.errors import job_not_found
-from lakeshore.planes.base.core import not_supported
+from lakeshore.planes.base.core import CorePlane, not_supported
 from lakeshore.planes.base.journals import JournalPlane
-from lakeshore.planes.base.owners import OwnerPlane
 from lakeshore.planes.base.rules import RulePlane
 from lakeshore.planes.base.space import SpacePlane
 from lakeshore.planes.base.workers import WorkerPlane
@@ -24,6 +23,7 @@ from lakeshore.planes.contract import (
     check_tags,
     check_whole,
 )
+from lakeshore.planes.owners import OwnerCount
 from lakeshore.planes.search import Listing
 from lakeshore.states import State
 
@@ -31,6 +31,27 @@ if TYPE_CHECKING:
     from lakeshore.planes.content.store import ContentStore
     from lakeshore.planes.health import Finding, Measure
     from lakeshore.planes.remote import RemotePlane
+
+
+class OwnerPlane(CorePlane):
+    """The part of `BasePlane` that counts waiting jobs."""
+
+    def jobs_ahead(self, inv_id: str) -> int | None:
+        """Return how many queued jobs will start before a job, or None unless the job only needs a worker.
+
+        The number assumes the "fifo" order, unless the queue's workers use the "fair" order. In that case it
+        is an estimate, because the turns depend on which jobs finish first.
+
+        Like `owner_counts`, this raises `NotSupported` on a control plane that is too old.
+        """
+        return self._jobs_ahead(check_id(inv_id))
+
+    def owner_counts(self) -> list[OwnerCount]:
+        """Count the queued and running jobs, by queue and owner."""
+        raise not_supported("owner_counts")
+
+    def _jobs_ahead(self, inv_id: str) -> int | None:
+        raise not_supported("jobs_ahead")
 
 
 class BasePlane(JournalPlane, OwnerPlane, RulePlane, SpacePlane, WorkerPlane):

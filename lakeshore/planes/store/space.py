@@ -12,8 +12,8 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final, TypeVar
 
-from lakeshore.base import hooks
-from lakeshore.errors import PlaneUnavailable
+from lakeshore.base import hooks, same_files
+from lakeshore.errors import PlaneUnavailable, UnpackError
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import LONGEST_SPAN
 from lakeshore.planes.space import DROPPED_TAG, KEEP_TAG, JobSize, Removal, Space
@@ -21,9 +21,10 @@ from lakeshore.planes.store import checkpoints, post_mortems
 from lakeshore.planes.store.content import StoreWithContent
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.lists import ALL
-from lakeshore.planes.store.superseded import superseded_jobs
 from lakeshore.planes.unfetched import UNFETCHED_OBSTACLE
-from lakeshore.states import TERMINAL
+from lakeshore.states import TERMINAL, State
+from lakeshore.wire.envelope import Envelope
+from lakeshore.wire.origin import is_submitted_cell
 
 T = TypeVar("T")
 Job = TypeVar("Job")
@@ -232,4 +233,50 @@ def _obstacle(row: Row) -> str | None:
         return f"has the tag {KEEP_TAG}. Remove the tag first."
     if row.is_unfetched:
         return UNFETCHED_OBSTACLE
+    return None
+
+
+def superseded_jobs(tx: Transaction, ns: str, owner: str | None = None) -> list[str]:
+    """Return the ids of the superseded jobs, optionally of one `owner`.
+
+    A cell is known by the id that the front end gives it, which outlasts edits. A cell without a lasting id
+    is known by its code. Two cells of a notebook may have the same code, so an id takes precedence.
+    """
+    succeeded: set[tuple[object, ...]] = set()
+    ids = []
+    for job in tx.rows("cell_jobs", {"ns": ns}):
+        envelope = _envelope_of_cell(tx, ns, job.id) if owner in (None, job.owned_by) else None
+        if envelope is None:
+            continue
+        origin = envelope.cfg["origin"]
+        machine = "this one" if same_files.is_listed(origin.get("machine")) else origin.get("machine")
+        notebook: tuple[str, ...] = (str(machine), str(origin.get("folder")), str(origin.get("notebook")))
+        notebook += (job.owned_by or "",)  # two members may run one shared notebook
+        if not origin.get("notebook"):  # notebooks without a name can only be told apart by their kernels
+            notebook += (envelope.cfg["process"],)
+        cell_id = origin.get("cell_id")
+        by_code = (*notebook, job.code)
+        keys: set[tuple[object, ...]]
+        if not isinstance(cell_id, str):
+            keys = {by_code}
+        elif cell_id.startswith("vscode-notebook-cell:"):
+            # These ids are numbers within the open document, so they may differ in the next session.
+            keys = {by_code, (envelope.cfg["process"], cell_id)}
+        else:
+            keys = {(*notebook, cell_id)}
+        if not keys.isdisjoint(succeeded):
+            ids.append(job.id)
+        if job.state == State.SUCCEEDED:
+            succeeded |= {by_code, *keys}
+    return ids
+
+
+def _envelope_of_cell(tx: Transaction, ns: str, id: str) -> Envelope | None:
+    """Return a job's envelope, or None if the job is gone or is no cell. Users may give any tag to a job."""
+    for row in tx.rows("find_id", {"ns": ns, "id": id}):
+        with contextlib.suppress(UnpackError):
+            envelope = Envelope.from_bytes(row.envelope or b"", copy=False)
+            match envelope.cfg:
+                case {"process": str(), "origin": dict()} if not is_submitted_cell(envelope.cfg):
+                    return envelope
     return None

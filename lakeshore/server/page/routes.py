@@ -9,6 +9,8 @@ forge requests.
 from __future__ import annotations
 
 import hashlib
+import secrets
+import time
 from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final
@@ -42,7 +44,6 @@ from lakeshore.server.context import EVERYONE, PRODUCERS, Call, Routes, ServerCo
 from lakeshore.server.fields import Check, Field, Fields, choice, invocation_id, name, text
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, content_of, error_response
-from lakeshore.server.page.entry import EntryCodes
 from lakeshore.server.page.views import ARRANGED, SEARCHED, comparison, job, jobs, overview
 from lakeshore.server.space import SpaceRoutes
 from lakeshore.server.tokens import EVERYWHERE
@@ -55,6 +56,9 @@ ASSETS: Final = {
     **dict.fromkeys(("page.js", "choice.js", "msgpack.js", "charts.js"), "text/javascript"),
 }
 """The page's files with their media types."""
+CODE_SECONDS: Final = 300.0
+"""Seconds for which a code is valid."""
+_MOST: Final = 1000
 
 
 def _blank_or(check: Check) -> Check:
@@ -317,3 +321,24 @@ def _templates() -> jinja2.Environment:
 def template(name: str) -> jinja2.Template:
     """Return a template of the page, which escapes its values."""
     return _templates().get_template(name)
+
+
+class EntryCodes:
+    """The unredeemed one-time codes of one server."""
+
+    def __init__(self) -> None:
+        self._tokens: dict[str, tuple[float, str]] = {}
+
+    def issue(self, token: str) -> str:
+        """Return a new code that can be exchanged for `token`."""
+        now = time.monotonic()
+        valid = [(code, each) for code, each in self._tokens.items() if each[0] > now]
+        self._tokens = dict(valid[-_MOST:])
+        code = secrets.token_urlsafe(32)
+        self._tokens[code] = (now + CODE_SECONDS, token)
+        return code
+
+    def redeem(self, code: str) -> str | None:
+        """Invalidate a code and return its token. Return None if the code is unknown or expired."""
+        until, token = self._tokens.pop(code, (0.0, None))
+        return token if until > time.monotonic() else None

@@ -5,15 +5,15 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections import defaultdict
+import shutil
+from collections import Counter, defaultdict
 from pathlib import Path, PurePosixPath
 from typing import Final, Literal
 
 from lakeshore.base import copying
 from lakeshore.outputs import recorded_changes, rows
 from lakeshore.planes.place import short_id
-from lakeshore.shipping.own_folders import merged_rows
-from lakeshore.shipping.own_folders.layout import JobFolder, discard
+from lakeshore.shipping.own_folders.layout import Area, JobFolder, discard
 
 MOST_BYTES: Final = 256 * 1024 * 1024
 """If a job appends more to one file, that file is its own, like one that it has replaced."""
@@ -123,7 +123,7 @@ class Appends:
             kept, unwanted = merged[:n_kept], merged[n_kept:]
             merged = kept if added.startswith(kept) else b""
             if unwanted and shared.exists():
-                merged_rows.remove(area, shared, unwanted, record=record, merged=merged)
+                _remove_merged(area, shared, unwanted, record=record, merged=merged)
         offset = len(merged)
         if is_new and not merged:
             may_continue = not is_last and self._job.record.state != "succeeded"
@@ -138,3 +138,31 @@ class Appends:
         """Return whether the project's file has rows of this job."""
         recorded_changes.recover(self._job.area.path)
         return (self._job.merged / short_id(name)).exists()
+
+
+def _remove_merged(area: Area, file: Path, rows: bytes, *, record: Path, merged: bytes) -> None:
+    """Remove `rows` from a file, and store `merged` in `record`."""
+    file = file.resolve()
+    content = _without_rows(file.read_bytes(), rows)
+    draft = file.with_name(f".lakeshore-{record.name}")
+    with recorded_changes.replacing(area.path, file, len(content), record=record, merged=merged):
+        try:
+            draft.write_bytes(content)
+            shutil.copymode(file, draft)
+            draft.replace(file)
+        finally:
+            draft.unlink(missing_ok=True)
+
+
+def _without_rows(content: bytes, rows: bytes) -> bytes:
+    """Return a file's content without the last occurrence of each row."""
+    before, found, after = content.rpartition(rows)
+    if found and (before[-1:] in (b"", b"\n") or not rows.endswith(b"\n")):
+        return before + after
+    unwanted = Counter(rows.splitlines(keepends=True))
+    kept = []
+    for line in reversed(content.splitlines(keepends=True)):
+        unwanted[line] -= 1
+        if unwanted[line] < 0:
+            kept.append(line)
+    return b"".join(reversed(kept))

@@ -68,7 +68,7 @@ def test_a_link_holds_a_code_for_one_use(client: HttpDispatch) -> None:
 
 
 def test_an_old_code_is_void(client: HttpDispatch, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lakeshore.server.page.entry.CODE_SECONDS", 0.0)
+    monkeypatch.setattr("lakeshore.server.page.routes.CODE_SECONDS", 0.0)
     assert enter(*browser.link_to(client).split("/#enter=")).status_code == 401
 
 

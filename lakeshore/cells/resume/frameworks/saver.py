@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import time
 from typing import Any, Final
 
-from lakeshore.cells import generators
+from lakeshore.cells import arrays, generators
+from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.bodies import Point
-from lakeshore.cells.resume.frameworks.fingerprints import Fingerprint
 from lakeshore.cells.resume.frameworks.training import Invocation, Listener, Saved, Training
 from lakeshore.cells.resume.nodes import MOST_DEPTH
 from lakeshore.cells.resume.obstacles import Obstacle
 
 _LONG_EPOCH_SECONDS: Final = 600.0
 """After this long without an exact snapshot, one for which the framework must read its data again will do."""
+_SAMPLE: Final = 16
+"""How many numbers of each weight are compared. Reading a whole model would delay every short training."""
 
 
 class Saver:
@@ -168,3 +171,44 @@ class Saver:
             )
         saved = saved._replace(checkpoint=self.training.checkpoint())
         return self._session.save_checkpoint(saved, self._number, self._fingerprint.value)
+
+
+class Fingerprint:
+    """The identity of a call that is about to start.
+
+    Parameters
+    ----------
+    is_needed : bool
+        Whether the call can only be saved as a checkpoint. If not, its data is not read until that happens.
+    """
+
+    def __init__(
+        self, training: Training, number: int, namespace: dict[str, Any], *, is_needed: bool
+    ) -> None:
+        self._namespace = namespace
+        self._training = training
+        self._number = number
+        self._weights: list[Any] | None = None
+        with contextlib.suppress(Exception):  # a weight may be of any class, and may have no data yet
+            self._weights = [_sample_of(weight) for weight in training.weights()]
+        if is_needed:
+            self.value  # noqa: B018 - before the training changes its inputs
+
+    @functools.cached_property
+    def value(self) -> bytes | None:
+        """A digest of the call's number, initial weights, data and arguments, or None if they are unknown."""
+        if self._weights is None:
+            return None
+        try:
+            inputs = self._training.inputs()
+        except Exception:  # noqa: BLE001 - the objects are the user's, and may raise anything
+            return None
+        return digest_of((self._number, self._weights, inputs), self._namespace)
+
+
+def _sample_of(weight: Any) -> Any:
+    if not arrays.is_tensor(weight) and not arrays.is_array(weight):  # the extra state of a module
+        return None
+    numbers = weight.reshape(-1)
+    stride = len(numbers) // _SAMPLE | 1
+    return tuple(weight.shape), numbers[::stride].tolist()
