@@ -31,15 +31,9 @@ def test_jobs_give_the_result_of_a_direct_call(nb, name):
 
 
 @pytest.mark.parametrize("name", WITH_OWN_CLASSES)
-def test_a_configuration_has_the_classes_of_the_call_or_the_job_says_so(nb, tmp_path, name):
-    situation = WITH_OWN_CLASSES[name]
+def test_a_configuration_has_the_classes_of_the_call(nb, tmp_path, name):
     with contextlib.closing(Submitter(tmp_path, nb.worker)) as own:
-        if own.worker == "api" and not situation.files:
-            own.enter({}, situation.cell)
-            own.call(situation.call)
-            assert "--process" in own.log()
-        else:
-            check(own, situation)
+        check(own, WITH_OWN_CLASSES[name])
 
 
 def test_a_job_does_not_get_the_gin_constants_of_an_earlier_job(nb):
@@ -48,10 +42,7 @@ def test_a_job_does_not_get_the_gin_constants_of_an_earlier_job(nb):
     assert nb.call("size()") == 1
     nb.ok(define.format("list(range(100_000))"))
     nb.submit("size()")
-    if nb.worker == "api":
-        assert nb.result() == 100_000
-    else:
-        assert nb.kernel.run("%lakeshore result job --timeout 60").error == "InvocationFailed"
+    assert nb.kernel.run("%lakeshore result job --timeout 60").error == "InvocationFailed"
     nb.ok("gin.clear_config(clear_constants=True)\ndef own():\n    return gin.constant('ROWS', 3)")
     assert nb.call("own()") is None
 
@@ -63,17 +54,13 @@ def test_the_missing_value_of_omegaconf_stays_itself(nb):
     assert nb.call("is_missing()") is True
 
 
-def test_a_queued_job_has_the_bindings_of_its_submission_or_says_so(nb):
+def test_a_queued_job_has_the_bindings_of_its_submission(nb):
     nb.enter({"swept.py": GIN.format("step")}, "import gin, swept")
     with nb.busy():
         for n in (1, 2):
             nb.ok(f"gin.bind_parameter('step.rate', {n})")
             nb.submit("swept.step()", f"job{n}")
-    assert nb.result("job2") == (2, None)
-    if nb.worker == "api":
-        assert "the gin configuration" in nb.log("job1") and "--process" in nb.log("job1")
-    else:
-        assert nb.result("job1") == (1, None)
+    assert (nb.result("job1"), nb.result("job2")) == ((1, None), (2, None))
 
 
 @pytest.mark.parametrize(
@@ -91,12 +78,9 @@ def test_a_queued_job_has_the_bindings_of_its_submission_or_says_so(nb):
 def test_a_credential_is_neither_stored_nor_replaced_by_the_default(nb, source, cell, subject):
     nb.enter({"secret.py": source, "key.txt": KEY}, "import gin, secret\nkey = open('key.txt').read()", cell)
     nb.ok("def dashes():\n    return secret.ask()[1].count('-')")
-    if nb.worker == "api":
-        assert nb.call("dashes()") == 2
-    else:
-        nb.submit("dashes()")
-        assert f"{subject} was not copied" in nb.kernel.run("%lakeshore result job --timeout 60").text
-        assert f"{subject} was not copied" in nb.kernel.run("%%lakeshore run\nn = dashes()").text
+    nb.submit("dashes()")
+    assert f"{subject} was not copied" in nb.kernel.run("%lakeshore result job --timeout 60").text
+    assert f"{subject} was not copied" in nb.kernel.run("%%lakeshore run\nn = dashes()").text
     assert nb.ok("dashes()") == "2"
     stored = b"".join(file.read_bytes() for file in (nb.root / "home").rglob("*") if file.is_file())
     assert KEY.encode() not in stored
