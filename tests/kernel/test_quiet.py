@@ -18,8 +18,8 @@ from support.waiting import wait_until
 
 from lakeshore import Dispatch
 from lakeshore.base import quiet
-from lakeshore.kernel.client.busy_sign import BusySign
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
+from lakeshore.kernel.client.relay import BusySign
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import Request
 

@@ -428,8 +428,8 @@ def test_ranks_split_alike_train_together_and_return_what_they_have_trained(note
     """These share a job, because each rank imports the libraries."""
     kernel = notebook.kernel
     kernel.ok(TOGETHER)
+    expected = kernel.literal("with torch.random.fork_rng(): plain = held_out()", "plain")
     notebook.submit("together()")
-    expected = kernel.literal("held_out()")
     first, second = kernel.literal(f"seen, trainer, mixed = {RESULT}", "seen")
     assert first.pop("held out") == second.pop("held out") == expected
     del first["forks"]  # Lightning's own error, because no function is given

@@ -6,21 +6,23 @@ The relay chooses the notebook's kernel, and forwards the front end's messages t
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
+import platform
 import signal
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
+from lakeshore.base.quiet import Quiet
 from lakeshore.base.text import plural
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.client import handover, identity, vs_code
 from lakeshore.kernel.client.binding import Binding
-from lakeshore.kernel.client.busy_sign import BusySign
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.identity import Notebook
-from lakeshore.kernel.client.kernel_info import kernel_info
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.own_cells import OwnCells, commands_in
 from lakeshore.kernel.client.pages.extension import KIND, Extension
@@ -28,9 +30,9 @@ from lakeshore.kernel.client.pages.history import History
 from lakeshore.kernel.client.pages.summary import Summaries
 from lakeshore.kernel.client.records import KernelRecord, forget_unused, records_of
 from lakeshore.kernel.client.sites import Site
-from lakeshore.kernel.messages import Message
+from lakeshore.kernel.messages import PROTOCOL, Message
 from lakeshore.kernel.moving.hint import hint_for
-from lakeshore.kernel.packets import Request
+from lakeshore.kernel.packets import Request, Status
 from lakeshore.kernel.senders import is_shell
 
 _INTERRUPT_DELAY: Final = 0.3
@@ -377,3 +379,63 @@ class Relay:
             is_unused = self._is_vs_code and not self.binding.record.sources
             await self.binding.release(closes=closes or is_unused)
             self._has_left.set()
+
+
+@functools.cache
+def kernel_info() -> dict[str, Any]:
+    """Return what the ipykernel of this environment would answer, without the time that its import takes."""
+    from importlib.metadata import version  # the kernel's worker starts sooner without it
+
+    ipython = version("ipython")
+    subshells = ["kernel subshells"] if int(version("ipykernel").partition(".")[0]) >= 7 else []
+    return {
+        "status": "ok",
+        "protocol_version": PROTOCOL,
+        "implementation": "ipython",
+        "implementation_version": ipython,
+        "language_info": {
+            "name": "python",
+            "version": platform.python_version(),
+            "mimetype": "text/x-python",
+            "codemirror_mode": {"name": "ipython", "version": 3},
+            "pygments_lexer": "ipython3",
+            "nbconvert_exporter": "python",
+            "file_extension": ".py",
+        },
+        "banner": f"Python {sys.version}\nIPython {ipython}, in a durable kernel of lakeshore\n",
+        "help_links": [],
+        "supported_features": [*subshells, "debugger", KIND],
+    }
+
+
+class BusySign:
+    """Corrects the state after a notebook was reopened, and after the relay has answered a request itself.
+
+    The kernel says that it is busy only at the start of a cell. The sign repeats it with each `Status`, which
+    also reaches a client that connects later, until the kernel starts another request or the sign becomes
+    `Quiet`. Jupyter Server remembers the state from then on.
+    """
+
+    def __init__(self) -> None:
+        self._is_needed = True
+        self._is_shown = False
+        self._seen: Status | None = None
+        self._quiet = Quiet()
+
+    def note_output(self, message: Message, line: Line) -> None:
+        """Take note of a state that the front end gets. It is newer than the line's status."""
+        if message.kind == "status":
+            self._is_needed = message.is_own or message.is_idle
+            self._seen = line.status
+            self._quiet = Quiet()
+
+    def update(self, line: Line) -> None:
+        """Publish the state if the line has a new status."""
+        if self._is_needed and line.status is not None and line.status is not self._seen:
+            # The kernel announces these cells itself, and a strict client expects one message for each.
+            n_unstarted = sum(each.is_cell and not each.has_started for each in line.front.waiting.values())
+            is_busy = line.has_keeper and line.status.n_cells > n_unstarted
+            if not self._quiet.has_begun(is_busy) and (is_busy or self._is_shown):
+                cell = Message.new("shell", "execute_request")  # Jupyter Server ignores most other parents
+                line.front.send(cell.status("busy" if is_busy else "idle"))
+            self._is_shown = is_busy

@@ -25,7 +25,6 @@ from lakeshore.notebook.render.curves import (
     record_plots,
     unplotted,
 )
-from lakeshore.notebook.render.details import more_details_html
 from lakeshore.notebook.render.fields import fields_table
 from lakeshore.notebook.render.images import Figure
 from lakeshore.notebook.render.series import Series, series_html, slide_html
@@ -60,6 +59,8 @@ _PLOT_PIXELS, _FIGURE_PIXELS = 246, 480
 """The least width that a plot with its gap, or a figure, needs next to the values of a record."""
 HTML_BYTES = 16_000
 """Maximum size of a panel or record, excluding figures and plots. A larger panel shows less of each part."""
+_STACK_BYTES: Final = 4000
+"""The most HTML that a stack may take. The outermost calls are left out first."""
 
 
 def panel_html(state: PanelState, now: float) -> str:
@@ -487,3 +488,17 @@ def hiding(key: str) -> str:
         f".lk-s-{key},{alive}+{child}:has(>*>.lk-stand-in){{display:none}}"
         f"{dead}+{child} .lk-stand-in{{display:block}}{dead}:has(+{child} .lk-stand-in){{display:none}}"
     )
+
+
+def more_details_html(state: PanelState) -> str:
+    """Return the packages of a job and, while it runs, its stack."""
+    html = f'<div class="lk-mute">submitted with {escape(state.packages)}</div>' if state.packages else ""
+    lines = [escape(line, quote=False) for line in state.stack]
+    if not lines:
+        return html
+    heading, *calls = lines
+    n_calls = len(calls)
+    while len("\n".join(calls).encode()) > _STACK_BYTES:
+        del calls[0]
+    text = "\n".join([heading, *(["  ..."] if len(calls) < n_calls else []), *calls])
+    return f'{html}<div class="lakeshore-panel mathjax_ignore tex2jax_ignore"><pre>{text}</pre></div>'

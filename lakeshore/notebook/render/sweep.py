@@ -20,13 +20,12 @@ from lakeshore.charts.picture import key_html
 from lakeshore.charts.plot import FEWEST_POINTS, plot_html
 from lakeshore.metrics.names import Goal, quantity
 from lakeshore.metrics.numbers import is_number
-from lakeshore.notebook.render.code_changes import changes_html, changes_text
 from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import PANEL, STYLE, counts_html, notes_html, state_html
 from lakeshore.notebook.render.text import TEXT_BYTES, counts_text, fitted
 from lakeshore.notebook.render.values import clip
 from lakeshore.operations.best_values import Extremes
-from lakeshore.operations.code_changes import CodeChange, code_changes
+from lakeshore.operations.code_changes import CodeChange, Line, code_changes
 from lakeshore.operations.continuations import continuation_notes
 from lakeshore.operations.interrupts import is_interrupted
 from lakeshore.operations.ranked_effects import Effects
@@ -53,6 +52,8 @@ _AGAINST: Final = "\x1f"
 _OFFERED_METRICS: Final = 8
 _OFFERED_AXES: Final = 6
 _URGENCY: Final = (State.FAILED, State.RUNNING, State.SUCCEEDED, State.CANCELLED, State.QUEUED)
+_BACKGROUNDS: Final = {"added": "rgba(46,160,67,.2)", "removed": "rgba(248,81,73,.2)"}
+"""Translucent, so that they suit light and dark themes."""
 
 
 class PanelColumn(NamedTuple):
@@ -586,3 +587,30 @@ def _record_notes(state: SweepState, now: float) -> list[str]:
         f"or follow one with `%lakeshore stream {shorten_ids(row['id'])}`"
     )
     return [*state.notes, f"as of {zoned_timestamp(now)}, the sweep was running; {commands}"]
+
+
+def changes_html(changes: Sequence[CodeChange], names: Sequence[str]) -> str:
+    """Return the changes as differences. `names` has the name of each job."""
+    return "".join(
+        f'<div class="lk-change" style="margin-top:8px"><span class="lk-mute">{escape(_heading(each, names))}'
+        f"</span><pre>{''.join(map(_line_html, each.lines))}</pre></div>"
+        for each in changes
+    )
+
+
+def changes_text(changes: Sequence[CodeChange], names: Sequence[str]) -> list[str]:
+    """Return the lines of `changes_html` as plain text."""
+    lines = []
+    for each in changes:
+        lines.append(_heading(each, names))
+        lines += [f"  {line.marked}" for line in each.lines]
+    return lines
+
+
+def _heading(change: CodeChange, names: Sequence[str]) -> str:
+    return f"code changed from {names[change.before]} to {names[change.after]}"
+
+
+def _line_html(line: Line) -> str:
+    style = f"background:{_BACKGROUNDS[line.kind]}" if line.kind in _BACKGROUNDS else "opacity:.72"
+    return f'<span style="display:block;padding:0 4px;{style}">{escape(line.marked)}</span>'

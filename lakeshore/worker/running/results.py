@@ -13,6 +13,7 @@ from lakeshore.context import current, written_keys
 from lakeshore.errors import ClaimLost, DispatchError, KeyContractError, PackError
 from lakeshore.functions.yields import Yields
 from lakeshore.planes.contract import RESULT_SUFFIX
+from lakeshore.wire import FrameKind
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.content import Split
 from lakeshore.wire.large import BYTES, Packed, cut
@@ -20,7 +21,6 @@ from lakeshore.worker import rich_values
 from lakeshore.worker.outcome import Document, Done
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints
-from lakeshore.worker.running.flat_values import flat_frame
 from lakeshore.worker.running.packing import Packer
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.running.uploads import Uploads
@@ -30,6 +30,12 @@ RESULT_BYTES: Final = 60 * 1024 * 1024
 content, because the client or the control plane is a legacy one, it is stored in pieces."""
 _NUMBER_BYTES: Final = 9
 """The largest size of None, a bool, a float or an int of 64 bits on the wire."""
+_NATIVE: Final = frozenset({type(None), bool, int, float, str})
+"""The types that msgpack stores exactly or refuses, and that have no parts."""
+_MOST_ITEMS: Final = 64
+_LONGEST_TEXT: Final = 1000
+"""With `_MOST_ITEMS`, this keeps a value far below the size at which it is split or stored as content."""
+_VALUE: Final = int(FrameKind.VALUE)
 
 
 class Results:
@@ -185,3 +191,22 @@ class Results:
     def _is_too_large(self, error: DispatchError | PackError) -> bool:
         """Return whether an error says that the store, or LAKESHORE_MAX_PAYLOAD, has refused a value."""
         return error.too_large if isinstance(error, PackError) else error is self._state.refused
+
+
+def flat_frame(value: Any, seq: int, limit: int | None) -> bytes | None:
+    """Return the frame that `wire.value_frames` would, or None if the value needs that function."""
+    if type(value) is not dict:
+        parts = [value]
+    elif len(value) <= _MOST_ITEMS:
+        parts = [*value, *value.values()]
+    else:
+        return None
+    for part in parts:
+        kind = type(part)
+        if kind not in _NATIVE or (kind is str and len(part) > _LONGEST_TEXT):
+            return None
+    try:
+        frame = plain_packb([_VALUE, seq, value, None])
+    except Exception:  # noqa: BLE001 - such as a huge int or a lone surrogate, which the general path handles
+        return None
+    return frame if limit is None or len(frame) <= limit else None

@@ -17,7 +17,7 @@ from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import journals as journals_module
 from lakeshore.worker.reporting.gathering import LONGEST_WINDOW, PAUSE
 from lakeshore.worker.reporting.journals import Flusher, Journals
-from lakeshore.worker.running.flat_values import flat_frame
+from lakeshore.worker.running.results import flat_frame
 
 
 class Attempt:
