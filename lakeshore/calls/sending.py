@@ -21,6 +21,7 @@ from blake3 import blake3
 from lakeshore import settings, wire
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.bytecode import globals_read, identifiers
+from lakeshore.analysis.dynamic import may_use_undefined_names
 from lakeshore.analysis.editable import is_editable
 from lakeshore.analysis.excerpts import excerpt
 from lakeshore.analysis.parsing import imported_names
@@ -246,11 +247,13 @@ class _Calls:
                 raise self._refusal(next(has_it, calls[0]), name)
         for function in collector.functions():
             words = identifiers(function.__code__)
-            if "get_ipython" in words and not _RUN_MAGICS.isdisjoint(words):
+            lacks_shell = "get_ipython" in globals_read(function.__code__) - packer.probes.keys()
+            has_magics = "get_ipython" in words and not _RUN_MAGICS.isdisjoint(words)
+            if has_magics or (lacks_shell and not may_use_undefined_names(words)):
                 raise CaptureError(
-                    f"{function.__name__}() uses a magic or `!`, which a submitted function cannot. Use "
-                    "runpy.run_path for a script and subprocess.run for a program, or use %%lakeshore run, "
-                    "which also has --grid."
+                    f"{function.__name__}() uses a magic, `!` or get_ipython(), which a submitted function "
+                    "cannot. Use runpy.run_path for a script and subprocess.run for a program, or use "
+                    "%%lakeshore run, which also has --grid."
                 )
         if is_far:
             check_far_clients(packer, set(filter(Kind.VARIABLE.includes, collector.firm)))

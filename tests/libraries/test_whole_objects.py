@@ -130,7 +130,8 @@ def test_compiled_code_runs_in_jobs(kernel):
     assert "cannot be pickled" not in text
     kernel.ok("seen.append(1)", RUN + "point.x = twice(4) + n_seen()\nother = Point(1)")
     assert kernel.literal("type(other) is Point, point.x") == (True, 9)
-    assert "`seen` cannot be pickled" in submit(kernel, "def f():\n    return n_seen()\ninv = f()")
+    submit(kernel, "def f():\n    return n_seen()\ninv = f()")
+    assert kernel.literal("result") == 1
 
 
 def test_a_solved_problem_can_be_extended_in_another_process(kernel):

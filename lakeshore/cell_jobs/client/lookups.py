@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import sys
 from collections.abc import Container, Iterable, Mapping
 from itertools import islice
 from pathlib import Path
@@ -130,7 +131,8 @@ class Guesses:
     @property
     def reaches_namespace(self) -> bool:
         """Whether code takes the notebook's namespace, from which it can get any variable."""
-        if any(map(dynamic.reaches_own_module, self._notebook_codes)):
+        has_module = any(self._variables.get(name) is sys.modules["__main__"] for name in self._searched)
+        if has_module or any(map(dynamic.reaches_own_module, self._notebook_codes)):
             return True
         return any(map(dynamic.reaches_notebook, self._codes))
 

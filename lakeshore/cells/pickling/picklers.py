@@ -16,6 +16,7 @@ import io
 import math
 import operator
 import pickle
+import subprocess
 import sys
 import threading
 import weakref
@@ -499,6 +500,8 @@ class VariablePickler(Pickler):
         name = self.table.shared_attributes(obj)
         if name is not None:
             return rebuild.sharing_instance, (kind, name), dict(vars(obj))
+        if kind is subprocess.Popen and obj.returncode is None and self.table.reduce_live is None:
+            raise Culprit("a running program cannot be sent to another process")  # a copy reports success
         if kind is weakref.ref:
             return rebuild.weak, (obj(),)
         if kind in _LOCKS:

@@ -153,8 +153,9 @@ works(
     "a secret that is not used stays here",
     False,
     "secret_token = 'hunter2-value'",
-    "def job(): return 'secret_token' in globals()",
+    "def job(): return any(name.startswith('secret_') for name in globals())",
 )
+works("the main module", 3, "import __main__ as main0\nn_in_main = 3", "def job(): return main0.n_in_main")
 works(
     "run and scope by reference",
     ["a/b", "k"],

@@ -168,7 +168,6 @@ for _name, _made, _shown in (
     ("csv reader over a file", "import csv\nrows0 = csv.reader(open('/etc/hostname'))\n", "rows0"),
     ("map over a generator", "lazy0 = map(str, (i for i in range(3)))\n", "lazy0"),
     ("traceback", "try: 1 / 0\nexcept ZeroDivisionError as e: trace0 = e.__traceback__\n", "trace0"),
-    ("main module", "import __main__ as main0\n", "main0"),
     ("zip file", "import zipfile\nzip0 = zipfile.ZipFile(tempfile.TemporaryFile(), 'w')\n", "zip0"),
     ("held lock in a dataclass", _GUARDED, "g0"),
     ("worker thread", "from lakeshore import *\nwt0 = WorkerThread(SyncQueue('x'))\n", "wt0"),
