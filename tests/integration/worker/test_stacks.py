@@ -25,6 +25,7 @@ from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 
 pytestmark = pytest.mark.slow
+WITH_THIS_MODULE = os.pathsep.join(map(str, Path(__file__).parents[2:4]))
 
 
 @pytest.fixture(autouse=True)
@@ -142,7 +143,7 @@ def deep(n):
 def test_each_kind_of_waiting_is_shown(q, daemon):
     calls = [thunk(on_a_lock), thunk(on_a_socket), thunk(in_a_pool), thunk(in_a_coroutine), thunk(deep, 200)]
     lock, reading, pool, coroutine, recursion, builtin = q.submit_many([*calls, thunk(time.sleep, 600)])
-    daemon("--concurrency", "6", PYTHONPATH=str(Path(__file__).parents[3]))
+    daemon("--concurrency", "6", PYTHONPATH=WITH_THIS_MODULE)
     text = seen(q, lock, "waiter.acquire")
     assert functions_in(text) == ["on_a_lock", "wait", "wait"]
     assert 'password = "***"; threading' in text
@@ -188,7 +189,7 @@ def by_rank():
 
 def test_each_rank_has_its_stack(q, daemon):
     job = q.submit(thunk(by_rank).with_options(ranks=3))
-    daemon(PYTHONPATH=str(Path(__file__).parents[3]))
+    daemon(PYTHONPATH=WITH_THIS_MODULE)
     # Until then, some ranks may still be importing this module.
     wait_until(lambda: functions_in(stack_text(q.plane, job)) == ["by_rank", "by_rank", "sleep_long"], 60)
     first, others = seen(q, job, "In ranks 1, 2:").split("In ranks 1, 2:")
