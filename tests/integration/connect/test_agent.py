@@ -7,6 +7,7 @@ import os
 import random
 import subprocess
 import sys
+import sysconfig
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -241,13 +242,13 @@ def test_an_upgrade_replaces_the_agent_and_lets_running_jobs_finish(lab, connect
     q, (call, go) = SyncQueue("gpu"), gate(lab, "upgrade")
     id = q.submit(call)
     pid, (old,) = started(q, id)["pid"], lab.agents()
-    prefix = q.result(q.submit(thunk(lambda: __import__("sys").prefix)), timeout=120)
+    prefix = q.result(q.submit(thunk(sysconfig.get_path, "data")), timeout=120)
 
     monkeypatch.setattr(Environment, "code", "another-version")
     q = SyncQueue("gpu", dispatch=connect())
     (new,) = lab.agents()
     assert new.pid != old.pid
-    assert q.result(q.submit(thunk(lambda: __import__("sys").prefix)), timeout=120) != prefix
+    assert q.result(q.submit(thunk(sysconfig.get_path, "data")), timeout=120) != prefix
     go.touch()
     assert q.result(id, timeout=120) == pid and q.plane.get(id)["fence"] == 1
 

@@ -253,7 +253,8 @@ def test_function_calls_get_their_files_and_modules(is_in_git, connect, tmp_path
             (project / ".lakeshoreinclude").write_text(".env")
             assert pool.submit(os.path.exists, ".env").result(SECONDS)
         (project / "my_tasks.py").write_text(TASKS.replace("lazy.TEXT +", "'not imported' +"))
-        assert q.call(lakeshore.thunk(tasks.read, "0.csv"), timeout=SECONDS) == "editedw0"
+        with pytest.warns(UserWarning, match="my_tasks was edited"):
+            assert q.call(lakeshore.thunk(tasks.read, "0.csv"), timeout=SECONDS) == "editedw0"
     finally:
         del sys.modules["my_tasks"]
 

@@ -31,7 +31,9 @@ def test_a_new_kernel_loads_and_cancels_jobs_on_the_host(lab, home, tmp_path):
         ok(morning, SHOW)
         buttons = morning.value("[list(row[2]) for row in view.rows]")
         assert buttons == [["open", "compare", "cancel"], ["open", "compare", "load"]]
-        ok(morning, "later, done = view._widgets.values(); done.buttons['load'].click()")
+        ok(morning, "later, done = view._widgets.values(); clicks = [done.buttons['load'].click]")
+        # The button loads nothing while a statement runs.
+        ok(morning, "get_ipython().events.register('post_run_cell', lambda _: clicks and clicks.pop()())")
         assert morning.value("answer") == 42
         ok(morning, "screen.CONFIRM_SECONDS, screen.DOUBLE_CLICK_SECONDS = 600, 0")
         ok(morning, "later.buttons['cancel'].click(); later.buttons['cancel'].click()")
