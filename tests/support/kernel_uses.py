@@ -19,7 +19,7 @@ def use_lakeshore(nb):
     nb.ok("%%lakeshore run gpu\nfor k in range(2):\n    pid = os.getpid()")
     assert nb.ok("pid == os.getpid()") == "False"
     nb.ok("%lakeshore worker start near", "near = lakeshore.SyncQueue('near')")
-    assert nb.ok("near.result(near.submit(lakeshore.thunk(lambda: os.getpid()))) == os.getpid()") == "True"
+    assert nb.ok("near.result(near.submit(lakeshore.thunk(os.getpid))) == os.getpid()") == "True"
     nb.ok("own = os.getpid()")
     assert "kernel:" not in nb.run("%lakeshore worker stop").text
     assert nb.ok("%lakeshore status", "own == os.getpid()") == "True"
