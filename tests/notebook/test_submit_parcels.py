@@ -15,93 +15,6 @@ def nb(request, tmp_path_factory):
         yield submitter
 
 
-LIKE_PLAIN = {  # the last line is the call
-    "an argument is a global": """
-import numpy
-w = numpy.zeros(3)
-params = {'w': w}
-def fit(p):
-    p['w'] += 1
-    return float(w.sum())
-fit(params)""",
-    "a list is a global": "rows = []\ndef add(to):\n    to.append(1)\n    return len(rows)\nadd(rows)",
-    "views share memory": """
-import numpy
-state = numpy.array([[0.0, 1.0], [0.0, 2.0]])
-position, speed = state[:, 0], state[:, 1]
-def advance():
-    position[:] += speed
-    return state[:, 0].tolist()
-advance()""",
-    "arguments are views": """
-import numpy
-flat = numpy.zeros(4)
-half = flat[:2]
-def add(part, whole):
-    part += 1
-    return float(whole.sum())
-add(half, flat)""",
-    "a hook masks a gradient": """
-import torch
-weight = torch.nn.Parameter(torch.zeros(2))
-weight.register_hook(lambda gradient: gradient * torch.tensor([1.0, 0.0]))
-def train():
-    weight.sum().backward()
-    return weight.grad.tolist()
-train()""",
-    "an optimizer has an attribute": """
-import torch
-class Clipped(torch.optim.SGD):
-    limit = 0
-opt = Clipped(torch.nn.Linear(1, 1).parameters())
-opt.limit = 1
-def limit():
-    return opt.limit
-limit()""",
-    "a module has subclasses": "from scores import names\nnames()",
-    "a module has drawn a split": """
-from lab import split
-trained_on = set(range(1000)) - set(split.TEST)
-def leaked():
-    return len(trained_on & set(split.TEST))
-leaked()""",
-    "a query names a global": """
-import pandas
-limit = 1
-def count():
-    return len(pandas.DataFrame({'x': [1, 2, 3]}).query('x > @limit'))
-count()""",
-}
-FILES = {
-    "scores.py": "class Score: pass\nclass Recall(Score): pass\n"
-    "def names(): return [each.__name__ for each in Score.__subclasses__()]",
-    "lab/split.py": "import random\nTEST = random.sample(range(1000), 200)\n",
-}
-
-
-@pytest.mark.parametrize("name", LIKE_PLAIN)
-def test_a_job_gives_the_result_of_the_plain_call(nb, name):
-    cell, _, call = LIKE_PLAIN[name].rpartition("\n")
-    nb.enter(FILES, cell)
-    assert nb.call(call) == nb.kernel.value(call)
-
-
-def test_a_job_cannot_decode_labels_by_another_order_of_their_set(nb):
-    labels = "labels = {f'class {n}' for n in range(30)}\nids = {each: i for i, each in enumerate(labels)}"
-    nb.enter({}, labels, "def decode(id):\n    return list(labels)[id]")
-    assert "the order of `labels`" in nb.kernel.run("%%lakeshore submit q\ndecode(ids['class 0'])").text
-
-
-def test_a_queued_job_ignores_a_later_edit_of_a_submodule(nb):
-    cell = "import lab.texts\ndef embed(texts):\n    return [lab.texts.clean(text) for text in texts]"
-    nb.enter({"lab/texts.py": "def clean(text):\n    return text\n"}, cell)
-    with nb.busy():
-        nb.submit("embed(['A'])")
-        nb.write({"lab/texts.py": "def clean(text):\n    return text.lower()\n"})
-        nb.ok("importlib.reload(lab.texts)")
-    assert nb.result() == ["A"]
-
-
 GENERATORS = {
     "python": ("import random\nrandom.seed(1)", "random.random()"),
     "imported by name": ("from random import random, seed\nseed(1)", "random()"),
@@ -195,3 +108,91 @@ def loaded(noted):
 """
         nb.enter({}, cell)
         assert nb.call("[loaded(Noted(n)) for n in range(3)]") == [[0], [1], [2]]
+
+
+# These come last, because each later job would repeat their slow imports.
+LIKE_PLAIN = {  # the last line is the call
+    "an argument is a global": """
+import numpy
+w = numpy.zeros(3)
+params = {'w': w}
+def fit(p):
+    p['w'] += 1
+    return float(w.sum())
+fit(params)""",
+    "a list is a global": "rows = []\ndef add(to):\n    to.append(1)\n    return len(rows)\nadd(rows)",
+    "views share memory": """
+import numpy
+state = numpy.array([[0.0, 1.0], [0.0, 2.0]])
+position, speed = state[:, 0], state[:, 1]
+def advance():
+    position[:] += speed
+    return state[:, 0].tolist()
+advance()""",
+    "arguments are views": """
+import numpy
+flat = numpy.zeros(4)
+half = flat[:2]
+def add(part, whole):
+    part += 1
+    return float(whole.sum())
+add(half, flat)""",
+    "a hook masks a gradient": """
+import torch
+weight = torch.nn.Parameter(torch.zeros(2))
+weight.register_hook(lambda gradient: gradient * torch.tensor([1.0, 0.0]))
+def train():
+    weight.sum().backward()
+    return weight.grad.tolist()
+train()""",
+    "an optimizer has an attribute": """
+import torch
+class Clipped(torch.optim.SGD):
+    limit = 0
+opt = Clipped(torch.nn.Linear(1, 1).parameters())
+opt.limit = 1
+def limit():
+    return opt.limit
+limit()""",
+    "a module has subclasses": "from scores import names\nnames()",
+    "a module has drawn a split": """
+from lab import split
+trained_on = set(range(1000)) - set(split.TEST)
+def leaked():
+    return len(trained_on & set(split.TEST))
+leaked()""",
+    "a query names a global": """
+import pandas
+limit = 1
+def count():
+    return len(pandas.DataFrame({'x': [1, 2, 3]}).query('x > @limit'))
+count()""",
+}
+FILES = {
+    "scores.py": "class Score: pass\nclass Recall(Score): pass\n"
+    "def names(): return [each.__name__ for each in Score.__subclasses__()]",
+    "lab/split.py": "import random\nTEST = random.sample(range(1000), 200)\n",
+}
+
+
+@pytest.mark.parametrize("name", LIKE_PLAIN)
+def test_a_job_gives_the_result_of_the_plain_call(nb, name):
+    cell, _, call = LIKE_PLAIN[name].rpartition("\n")
+    nb.enter(FILES, cell)
+    assert nb.call(call) == nb.kernel.value(call)
+
+
+def test_a_job_cannot_decode_labels_by_another_order_of_their_set(nb):
+    labels = "labels = {f'class {n}' for n in range(30)}\nids = {each: i for i, each in enumerate(labels)}"
+    nb.enter({}, labels, "def decode(id):\n    return list(labels)[id]")
+    assert "the order of `labels`" in nb.kernel.run("%%lakeshore submit q\ndecode(ids['class 0'])").text
+
+
+def test_a_queued_job_ignores_a_later_edit_of_a_submodule(nb):
+    cell = "import lab.texts\ndef embed(texts):\n    return [lab.texts.clean(text) for text in texts]"
+    nb.enter({"lab/texts.py": "def clean(text):\n    return text\n"}, cell)
+    with nb.busy():
+        nb.submit("embed(['A'])")
+        nb.write({"lab/texts.py": "def clean(text):\n    return text.lower()\n"})
+        nb.ok("importlib.reload(lab.texts)")
+    assert nb.result() == ["A"]

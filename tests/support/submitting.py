@@ -82,7 +82,7 @@ class Submitter:
         return seen.text
 
     def result(self, name="job"):
-        self.ok(f"value = %lakeshore result {name} --timeout 60")
+        self.ok(f"value = %lakeshore result {name} --timeout 120")
         return self.kernel.value("value")
 
     def call(self, call, flags="-q"):

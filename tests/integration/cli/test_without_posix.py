@@ -41,6 +41,11 @@ sys.platform = "win32"
 
 from lakeshore.base import posix
 
+# A job that takes some seconds imports this module for its stacks, and uses neither of the two.
+sys.modules.update(_winapi=os, msvcrt=os)
+import lakeshore.worker.children.polling
+del sys.modules["_winapi"], sys.modules["msvcrt"]
+
 # Windows has a temporary directory for each user, whereas all users of this machine share /tmp.
 posix.private_folder = lambda name, make=posix.private_folder: make(f"{name}-{user}")
 """

@@ -103,8 +103,7 @@ def test_a_failing_repr_does_not_hide_the_refusal(q, drain):
     assert drain(retries=3, allow_pickled=False, registry={Bad.__qualname__: Bad}) == 1
     with pytest.raises(InvocationFailed, match="PackError: .*Bad"):
         q.result(inv)
-    (line,) = q.logs(inv, timeout=0.1)
-    assert "RuntimeError" in line["text"]
+    assert "".join(line["text"] for line in q.logs(inv, timeout=0.1)).count("RuntimeError") == 1
 
 
 def test_a_long_value_is_shown_in_part():
