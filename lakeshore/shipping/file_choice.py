@@ -23,6 +23,7 @@ from lakeshore.shipping.project import Wanted
 from lakeshore.shipping.spellings import by_folded_name, spellings_of
 from lakeshore.shipping.written_paths import Strings, WrittenPaths, looks_like_path
 
+_FINDS_DATA: Final = re.compile(rb"__file__|importlib.resources|import resources|get_data\(")
 _GOES_UP: Final = re.compile(rb"""parent\b.*\.parent|parents\[|dirname\(.*dirname\(|pardir|["'/]\.\.["'/]""")
 """Source that leaves the directory of its ``__file__``."""
 
@@ -94,6 +95,8 @@ class FileChooser:
         examined: set[str] = set()
         while True:
             mentions.add_variables_named()
+            if self.is_uploaded:
+                mentions.add_programs_named()
             if self.history is None:  # any other job asks for exactly the files that it needs there
                 mentions.add_values(mentions.parents)
             self.bases |= self._bases_of(mentions)
@@ -182,8 +185,8 @@ class FileChooser:
         """Return the directories that modules may start from, as in ``Path(__file__).parent / "a.txt"``."""
         bases: set[str] = set()
         for name, module in modules_in(mentions.modules).items():
-            if module.file is not None and b"__file__" in module.source:
-                own, *above = Path(module.file).absolute().parents[: name.count(".") + 2]
+            if module.file is not None and _FINDS_DATA.search(module.source):
+                own, *above = Path(module.file).absolute().parents[: module.import_path(name).count("/") + 2]
                 if not _GOES_UP.search(module.source):
                     above = [path for path in above if path.is_relative_to(self.search.folder)]
                 bases.update(relative_to(self.search.folder, path) for path in (own, *above))

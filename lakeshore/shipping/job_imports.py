@@ -19,7 +19,7 @@ from types import CodeType, ModuleType
 from typing import Any, Final
 
 from lakeshore.analysis.editable import is_editable
-from lakeshore.analysis.modules import is_own_source
+from lakeshore.analysis.modules import is_own_source, location_of
 from lakeshore.shipping.manifest import SentModule, modules_in
 from lakeshore.shipping.moved_values import moved_code, moved_file
 
@@ -87,6 +87,11 @@ class SentImporter(SourceLoader):
     def get_resource_reader(self, fullname: str) -> FileReader:
         """Let `importlib.resources` find the files beside a package's modules."""
         return FileReader(SourceFileLoader(fullname, self.get_filename(fullname)))
+
+
+def is_sent(name: str) -> bool:
+    """Return whether the running job has got a module with its files, at its place in the project."""
+    return any(type(each) is SentImporter and name in each._modules for each in sys.meta_path)
 
 
 @contextlib.contextmanager
@@ -211,11 +216,16 @@ def _sent_first(modules: Mapping[str, SentModule], owner: Hashable) -> Iterator[
         yield
         return
     aside = {}
+    importer = SentImporter(modules)
+    # An editable package may allow only one import. After an edit, its job gets a new process instead.
+    editable = set(filter(is_editable, modules))
     for name in modules:
         is_this_version = name in _kept and _kept[name] == owner
-        if name in sys.modules and not is_this_version:
+        is_in_place = (
+            name in editable and importer.get_filename(name) == location_of(sys.modules.get(name)).file
+        )
+        if name in sys.modules and not is_this_version and not is_in_place:
             aside[name] = sys.modules.pop(name)
-    importer = SentImporter(modules)
     sys.meta_path.insert(0, importer)
     try:
         yield

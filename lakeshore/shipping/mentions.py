@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
+import sysconfig
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path, PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -19,11 +21,15 @@ from lakeshore.analysis.object_graph import MOST_ITEMS, is_text, reachable, user
 from lakeshore.analysis.parts import CONTAINERS, first_items
 from lakeshore.analysis.primitives import FROZEN_DICT
 from lakeshore.base.file_names import is_usable_path
+from lakeshore.shipping.configurations import read_small
 from lakeshore.shipping.written_paths import Strings
 
 _LONGEST_TEXT: Final = 1024
 _MOST_SETTINGS: Final = 500
 """A dict with more entries is a collection, even if its keys are names."""
+_SCRIPTS: Final = sysconfig.get_path("scripts")
+_PROGRAM: Final = re.compile(r"\w[\w.:-]*")
+_ENTRY_POINT: Final = re.compile(r"^from ([\w.]+) import", re.MULTILINE)
 
 
 class _Place(NamedTuple):
@@ -45,8 +51,8 @@ class Mentions:
         over one of the same name that this process has loaded.
     import_path : iterable of str
         The directories that are searched right after `folder`.
-    has_packages : bool
-        Whether the other machine gets editable packages with its environment, so that they are left out.
+    is_provided : callable
+        Returns whether the other machine gets an editable package in another way, so that it is left out.
 
     Attributes
     ----------
@@ -66,7 +72,7 @@ class Mentions:
         *,
         is_separate: bool = False,
         import_path: Iterable[str] = (),
-        has_packages: bool = False,
+        is_provided: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self.texts: set[str] = set()
         self.strings = Strings()
@@ -74,7 +80,8 @@ class Mentions:
         self.modules: dict[str, list[Any]] = {}
         self._first = [str(folder), *import_path]
         self._is_separate = is_separate
-        self._has_packages = has_packages
+        self._is_provided = is_provided
+        self._words: set[str] = set()
         self._submodule_folders: dict[str, tuple[str, ...]] = {}
 
     def add_modules(self, names: Iterable[str]) -> None:
@@ -132,6 +139,17 @@ class Mentions:
                 self._add_text(value)
                 self.strings.add_written(value)
 
+    def add_programs_named(self) -> None:
+        """Add the editable modules that strings name, as ``python -m lab.train`` or a console script do."""
+        words = {word for text in self.strings.paths for word in text.split()}
+        names = set()
+        for word in filter(_PROGRAM.fullmatch, words - self._words):
+            names.update(_ENTRY_POINT.findall(read_small(Path(_SCRIPTS, word))))
+            if "." in word or "-m" in words:
+                names.add(f"{word.partition(':')[0]}.__main__")
+        self._words |= words
+        self.add_modules(sorted(filter(is_editable, names)))
+
     def _add_if_own(self, module: object) -> None:
         if modules.is_own(module):
             self._add_module(modules.namespace_of(module)["__name__"])
@@ -186,7 +204,7 @@ class Mentions:
         """Return where the job will find a module, or None if that is not among the user's files."""
         parent, _, leaf = name.rpartition(".")
         top = name.partition(".")[0]
-        if self._has_packages and is_editable(top):
+        if self._is_provided(top):
             may_be_nearby = self._is_separate or top not in sys.modules
             if not (may_be_nearby and modules.find_in(self._first, top)):
                 return None

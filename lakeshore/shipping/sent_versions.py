@@ -14,6 +14,7 @@ from types import CodeType, ModuleType
 from lakeshore.base.posix import read_file
 from lakeshore.shipping.job_imports import show_source
 from lakeshore.shipping.manifest import SentModule
+from lakeshore.shipping.moved_values import moved_code
 from lakeshore.tracking import accesses
 
 
@@ -30,7 +31,7 @@ class SentLoader(SourceFileLoader):
 
     def get_code(self, fullname: str) -> CodeType:
         """Compile the source. Cached bytecode belongs to the file, and may even miss a quick edit."""
-        return compile(self.source, self.path, "exec", dont_inherit=True)
+        return moved_code(compile(self.source, self.path, "exec", dont_inherit=True))
 
 
 class SentFinder:

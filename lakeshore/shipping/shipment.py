@@ -18,6 +18,7 @@ from itertools import filterfalse
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, NotRequired, Self, TypedDict
 
+from lakeshore.analysis.editable import roots_of
 from lakeshore.base.file_names import ignores_case
 from lakeshore.base.text import size
 from lakeshore.planes.content.progress import Bar
@@ -145,7 +146,7 @@ class Shipment:
         if accounts is not None and sys.platform == "linux":
             self._links = LinkChooser(folder, self._hidden, accounts, Returned(folder).results)
         self._earlier = Manifest()  # what the job gets from the shipment that this one continues
-        mentions = Mentions(folder, has_packages=standby is None, is_separate=self._is_notebook)
+        mentions = Mentions(folder, is_provided=self._has_no_place, is_separate=self._is_notebook)
         mentions.add_values(values)
         for source in sources:
             if self._is_notebook:
@@ -160,9 +161,15 @@ class Shipment:
         if standby is not None:
             self.manifest.discarded = Returned(folder).discarded()
 
+    def _has_no_place(self, package: str) -> bool:
+        """Return whether an editable package would land too far from the directory of ``--cd``."""
+        if self._host is None or self._host.placement()["directory"] is None:
+            return False
+        return any(relative_to(self._folder, root).startswith("../../") for root in roots_of(package))
+
     def continued(self, values: Iterable[Any]) -> Self | None:
         """Return a shipment of what further values need in addition to this one, or None for nothing."""
-        mentions = Mentions(self._folder, has_packages=self._standby is None, is_separate=self._is_notebook)
+        mentions = Mentions(self._folder, is_provided=self._has_no_place, is_separate=self._is_notebook)
         mentions.add_values(values)
         if not mentions.texts and not mentions.modules:
             return None

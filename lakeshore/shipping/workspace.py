@@ -10,7 +10,6 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,7 +25,6 @@ from lakeshore.shipping.host_copies import Copies
 from lakeshore.shipping.job_imports import importing, show_source
 from lakeshore.shipping.manifest import (
     HIDDEN,
-    MODEST_FILES,
     FileOptions,
     LeftFile,
     Manifest,
@@ -52,6 +50,20 @@ if TYPE_CHECKING:
 
 _COPY_IT: Final = "copy the data to the host, and pass its directory to `connect --cd`"
 _NAME_IT: Final = "write its relative path as a string in the job's code"
+_FOLDER: Final = "_LAKESHORE_JOB_FOLDER"
+_STAND_IN: Final = """\
+def __run__(file, source):
+    import importlib.util, linecache, os
+    names = globals()
+    del names["__run__"]
+    file = os.path.abspath(os.path.join(os.environ.get({folder!a}, ""), file))
+    names["__file__"] = __spec__.origin = __spec__.loader.path = file
+    names.get("__path__", []).append(os.path.dirname(file))
+    linecache.cache[file] = (len(source), None, importlib.util.decode_source(source).splitlines(True), file)
+    exec(compile(source, file, "exec"), names)
+__run__({file!a}, {source!a})
+"""
+"""A module for the job's programs. The file at its own place may be the version of another running job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -451,26 +463,16 @@ def _importing(
             module = SentModule(file, module.source)
         in_folder[name] = module
     if modules:  # for the programs that the job starts; the worker restores its environment after each job
-        unpacked = str(_unpacked(modules, _package_data(in_folder, manifest, folder)))
+        unpacked = str(_unpacked(modules))
+        os.environ[_FOLDER] = str(folder)
         path.insert(0, unpacked)
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [unpacked, os.environ.get("PYTHONPATH")]))
     return importing(path, in_folder, owner=owner)
 
 
-def _package_data(modules: Mapping[str, SentModule], manifest: Manifest, folder: Path) -> dict[str, str]:
-    """Return the paths of the files that were sent in packages, by their paths below an import root."""
-    data = {}
-    for name, module in modules.items():
-        if "." not in name and module.file is not None and module.file.endswith("__init__.py"):
-            inside = f"{os.path.relpath(Path(module.file).parent, folder)}/"
-            for file in islice((each for each in manifest.files if each.startswith(inside)), MODEST_FILES):
-                data[f"{name}/{file.removeprefix(inside)}"] = f"{folder}/{file}"
-    return data
-
-
-def _unpacked(modules: Mapping[str, SentModule], data: Mapping[str, str]) -> Path:
-    """Return a directory that contains these versions of the modules, and links to their packages' `data`."""
-    version = short_id(Manifest(modules=dict(modules)).packed().hex(), repr(sorted(data.items())))
+def _unpacked(modules: Mapping[str, SentModule]) -> Path:
+    """Return a directory from which other processes import these versions, as if from the modules' places."""
+    version = short_id(Manifest(modules=dict(modules)).packed().hex(), _STAND_IN)
     target = settings.read().home / "modules" / version
     if target.is_dir():
         return target
@@ -482,11 +484,9 @@ def _unpacked(modules: Mapping[str, SentModule], data: Mapping[str, str]) -> Pat
             if module.file is not None:
                 place = top / module.import_path(name)
                 place.parent.mkdir(parents=True, exist_ok=True)
-                place.write_bytes(module.source)
-        for name, path in data.items():
-            with contextlib.suppress(FileExistsError):  # it is a module
-                (top / name).parent.mkdir(parents=True, exist_ok=True)
-                (top / name).symlink_to(path)
+                place.write_text(
+                    _STAND_IN.format(folder=_FOLDER, file=module.file, source=bytes(module.source))
+                )
         with contextlib.suppress(OSError):  # another job has just done the same
             top.rename(target)
     return target

@@ -12,6 +12,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
+from support import project_layout
 from support.editable import Editable, write
 from support.lab_machine import needs_sshd
 from support.team import CLI, Lab
@@ -243,6 +244,16 @@ def test_a_package_finds_the_data_and_the_outputs_of_its_repository(shared, memb
     kernel.ok("%lakeshore fetch job")
     assert (repository / "runs/last.txt").read_text() == "xx"
     assert kernel.literal(f"{RUN}\ntext = main('base') + count()", "text") == "xxxrows"
+    kernel.close()
+
+
+@needs_sshd
+@pytest.mark.variants("notebooks")
+@pytest.mark.parametrize("folder", ["notebooks", "."])
+def test_the_processes_of_a_job_find_the_data_of_its_package(shared, member, folder):
+    _, project = member("a")
+    kernel = shared.notebook("a", python=project_layout.create(project).python)
+    project_layout.check(kernel, project / "repo" / folder, "--allow-pickled")
     kernel.close()
 
 

@@ -12,8 +12,8 @@ from lakeshore import settings
 from lakeshore.analysis.modules import find_source, is_installed_package
 from lakeshore.functions.project.bundle import Bundle
 from lakeshore.planes.place import short_id
+from lakeshore.shipping.job_imports import is_sent
 from lakeshore.shipping.moved_paths import moved
-from lakeshore.shipping.standby import StandbyMove
 
 if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
@@ -51,14 +51,11 @@ class Locations:
             if os.access(Path(root, top if module.is_package else f"{top}.py"), os.F_OK):
                 return root
         is_hosted = self._move is not None
-        if not is_hosted and self._is_here(top):
+        if (is_sent(top) or not module.is_editable) if is_hosted else self._is_here(top):
             return None
         installed = find_source(top) if module.is_editable and is_installed_package(top) else None
         if installed is not None and (is_hosted or not self._bundle.data):
             return str(Path(installed).parents[module.is_package])
-        has_own_place = not module.is_editable or isinstance(self._move, StandbyMove)
-        if is_hosted and has_own_place:  # its package data is among the job's files
-            return None
         with contextlib.suppress(OSError):  # only package data and new processes need the files
             return str(_unpacked(self._bundle))
         return None

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from lakeshore.analysis import parsing
+from lakeshore.analysis.editable import is_editable
 from lakeshore.base.file_names import words_of
 from lakeshore.kernel.files.tree import Tree, parent_of
 from lakeshore.shipping.chunks import is_file, size_in, version_of
@@ -131,7 +132,7 @@ class Naming:
     def _mentions(self, code: str) -> Mentions:
         folder = self._tree.folder
         path = [str(folder / name) for name in (*self._import_path, *self._bases)]
-        mentions = Mentions(folder, is_separate=True, import_path=path, has_packages=True)
+        mentions = Mentions(folder, is_separate=True, import_path=path, is_provided=is_editable)
         mentions.add_cell(code)
         if parsing.compile_source(code) is None:
             mentions.add_modules(_MODULE_OPTION.findall(code))

@@ -1,8 +1,10 @@
 """A cell or a call on a host runs the notebook's version of the user's modules."""
 
 import contextlib
+import subprocess
 
 import pytest
+from support import project_layout
 from support.call_situations import SITUATIONS
 from support.editable import AUTORELOAD, Editable
 from support.lab_machine import SYSTEM_PYTHON
@@ -33,3 +35,13 @@ def test_submitted_calls_give_the_results_of_direct_calls(lab, tmp_path):
             if "joblib" not in cell:  # the host lacks it
                 nb.enter(files, cell)
                 assert nb.call(call) == result, name
+
+
+@pytest.mark.variants("notebooks")
+@pytest.mark.parametrize("folder", ["notebooks", "."])
+def test_a_package_finds_the_data_of_its_project(lab, home, tmp_path, folder):
+    editable = project_layout.create(tmp_path)
+    subprocess.run(["git", "init", "-q", tmp_path / "repo"], check=True)
+    with editable.kernel(tmp_path / "repo" / folder, home) as kernel:
+        kernel.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
+        project_layout.check(kernel, tmp_path / "repo" / folder)
