@@ -57,6 +57,7 @@ from lakeshore.functions.results import shown
 from lakeshore.functions.source import qualname_of, source_text, where
 from lakeshore.functions.submitter import is_in_notebook, notebook_shell
 from lakeshore.functions.thunk import TRIAL, Thunk
+from lakeshore.operations.records import Recording
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
@@ -116,7 +117,10 @@ def describe(
             randomness.move_on(packed.generators, "submitter")
     ready: deque[tuple[_Calls, int]] = batch[call]
     packed, number = ready.popleft()
-    return packed.describe(call, number, reference, id)
+    described = packed.describe(call, number, reference, id)
+    if Recording in batch:  # only the first call has new names
+        described.cfg["record"] = batch[Recording].take(id, *(() if number else packed.mentioned()))
+    return described
 
 
 def _with_later(call: Thunk, batch: dict[Any, Any]) -> list[Thunk]:
@@ -447,6 +451,13 @@ class _Calls:
             cfg["fingerprint"] = self._fingerprint(call, places, args, kwargs)
         resume = resume_option(self._plane, fn["kind"], self._sources) if call.options.resume else None
         return Described(fn, args, kwargs, cfg, resume)
+
+    def mentioned(self) -> tuple[list[str], set[str]]:
+        """Return the modules that the calls use, and the strings in the calls and in the user's modules."""
+        sources = [self._bundle.modules[name].source for name in self._bundle.needed]
+        imports = environment.imports(self._light, self._table.namespace)
+        modules = [*self._bundle.needed, *self._collector.used_modules(), *imports]
+        return modules, self._texts.union(*map(strings_in, sources))
 
     def _function_fields(self, call: Thunk) -> dict[str, Any]:
         body = _body(call)

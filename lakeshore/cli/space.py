@@ -83,7 +83,7 @@ def delete(
         confirm("delete", len(ids), f" that match {visible(', '.join(refs))}, in any queue")
     removal = capabilities(plane).delete(ids, dry_run=dry_run)
     if not dry_run:
-        capabilities(plane).compact()
+        space.reclaim(plane, ids)
     data = _data(removal, "deleted", dry_run=dry_run) | {"refused": removal.refused}
     answer(data, space.deleted_text(removal, dry_run=dry_run), json=json)
     _report_unknown(plane)

@@ -55,7 +55,7 @@ def delete(shell: Any, options: argparse.Namespace, plane: Plane, ids: list[str]
     if not removal.n_jobs:
         raise UsageError(text)
     if not options.dry_run:
-        store.compact()
+        space.reclaim(plane, ids)
     return Count(removal.n_jobs, text)
 
 

@@ -11,6 +11,7 @@ from lakeshore.base import hooks
 from lakeshore.base.install import install_command
 from lakeshore.base.text import one_line, plural, size
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
+from lakeshore.operations import records
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.summary import call_of, listed_envelope
 from lakeshore.operations.unfetched_jobs import sparing, unfetched_jobs
@@ -67,10 +68,16 @@ def delete_all(plane: Plane, ids: str | Iterable[str], *, dry_run: bool) -> Remo
         return removal
     # If a response is lost, the repeated request finds nothing to count.
     refused = capabilities(plane).delete(wanted).refused
-    capabilities(plane).compact()
+    reclaim(plane, wanted)
     for id, reason in refused.items():
         raise DispatchError(f"delete: the other jobs were deleted, but job {id} {reason}")
     return removal
+
+
+def reclaim(plane: Plane, deleted: Collection[str] | None = None) -> None:
+    """Free the space of jobs that have just been deleted, whose ids may be known."""
+    capabilities(plane).compact()
+    records.free(plane, None if deleted is None else set(deleted))
 
 
 def deleted_text(removal: Removal, *, dry_run: bool) -> str:
@@ -134,7 +141,7 @@ def prune(
                 break
             is_slow = time.monotonic() - began > _PRUNE_SECONDS
             limit = max(limit // 2, _FEWEST_PRUNED) if is_slow else min(2 * limit, _PRUNE_LIMIT)
-    capabilities(plane).compact()
+    reclaim(plane)
     if before is None:
         return Removal(deleted, 0, {})
     return Removal(deleted, max(0, before.large_bytes - capabilities(plane).space(0).large_bytes), {})

@@ -2,7 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
+
+
+class Record(TypedDict):
+    """The project with which a job was submitted. See `lakeshore.operations.records`."""
+
+    file: str
+    """The path of the manifest on the submitter's machine."""
+    at: float
+    """The time of the submission."""
+    commit: NotRequired[str]
+    is_dirty: NotRequired[bool]
+    """Whether tracked files differed from the commit. It is not determined in a large project."""
+    as_of: NotRequired[list[Any]]
+    """For a rerun, the `at` and the id of the original job."""
 
 
 class JobConfig(TypedDict, total=False):
@@ -45,6 +59,10 @@ class JobConfig(TypedDict, total=False):
     """For a job with ranks, the packed states of the generators that the submitter has seeded."""
     holds: list[str]
     """Stored content that the job opens by name. It moves to `Envelope.content` before the job is stored."""
+
+    # Jobs of the magics
+    record: Record
+    """The project's sources and configuration files. The jobs of a schedule have none."""
 
     # Jobs on a host
     files: Any

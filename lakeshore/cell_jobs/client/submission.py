@@ -7,7 +7,7 @@ import builtins
 import contextlib
 import functools
 import warnings
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 from weakref import WeakKeyDictionary
 
 from lakeshore import settings, wire
@@ -31,6 +31,7 @@ from lakeshore.ids import new_id
 from lakeshore.notebook.origin import kernel_id
 from lakeshore.notebook.panels.surface import shows_notices
 from lakeshore.notebook.tables import say
+from lakeshore.operations.records import Recording
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission, check_tags
 from lakeshore.planes.owners import user_of
@@ -115,6 +116,10 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         self._files: set[str] = set()
         self._skipping: Batch | None = None
 
+    def __enter__(self) -> Self:
+        self._recording = self._stack.enter_context(Recording(self._plane))
+        return self
+
     def __exit__(self, kind: Any, error: BaseException | None, frames: Any) -> None:
         if error is not None:
             self._discard_environments()
@@ -174,7 +179,9 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         parts = inputs.parcel.packable()
         if user_of(plane):
             inputs.cell["has_owner"] = True
-        call = self._call(cell, inputs, parts, batch).with_cfg(**(cfg or {}))
+        modules = [*inputs.used, *inputs.cell["imports"], *inputs.cell["identity"]["modules"]]
+        record = self._recording.take(id, modules, inputs.cell["texts"])
+        call = self._call(cell, inputs, parts, batch).with_cfg(record=record).with_cfg(**(cfg or {}))
         envelope = call.__envelope__(id=id, plane=plane, key=submitted.key, split=batch.split)
         # Listings show the cell instead of the source of `run_cell`.
         envelope.fn = {**envelope.fn, "source": None, "where": f"cell {cell.place['cell']}"}

@@ -42,6 +42,7 @@ from lakeshore.notebook.submit.following import existing_key_note, follow
 from lakeshore.notebook.tables import Table, say
 from lakeshore.operations.members import Members
 from lakeshore.operations.ownership import own_key
+from lakeshore.operations.records import Recording
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, Submission
 from lakeshore.planes.hosted import host_of
@@ -277,7 +278,8 @@ def _submit_calls(
 ) -> None:
     """Submit the calls, show their jobs, and wait for them if `--wait` was given."""
     __tracebackhide__ = True
-    with _warnings_as_lines(), _with_advice_on_size(), Batch(plane, {}, max_size=options.max_size) as batch:
+    with _warnings_as_lines(), _with_advice_on_size(), contextlib.ExitStack() as stack:
+        batch = stack.enter_context(Batch(plane, {}, max_size=options.max_size))
         if options.dry_run:
             _show_dry_run(plan, calls, options, plane)
             return
@@ -288,7 +290,7 @@ def _submit_calls(
                 batch.check_size(len(envelope.to_bytes()))
             _schedule(plan, calls, options, plane)
             return
-        items = _submissions(plan, calls, options, batch)
+        items = _submissions(plan, calls, options, batch, stack.enter_context(Recording(plane)))
         batch.compare(options.queue)
         repeats = None
         if not (options.key or options.quiet):
@@ -449,7 +451,7 @@ def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk
 
 
 def _submissions(
-    plan: planner.Plan, calls: list[Call], options: argparse.Namespace, batch: Batch
+    plan: planner.Plan, calls: list[Call], options: argparse.Namespace, batch: Batch, recording: Recording
 ) -> list[Submission]:
     """Serialize all jobs before any is stored. In a fan-out, each job's key is `--key` plus its index."""
     ids: Sequence[str | None] = [None]
@@ -466,7 +468,7 @@ def _submissions(
             call.cfg["sweep"] = sweep
     order = {name: getattr(options, name) for name in ("priority", "delay", "after", "after_any")}
     thunks = [_thunk(call, plan, options) for call in calls]
-    batch.shared = {CALLS: thunks}
+    batch.shared = {CALLS: thunks, Recording: recording}
     return [
         submission(job, batch=batch, id=id, key=key, **order)
         for job, id, key in zip(thunks, ids, keys, strict=True)

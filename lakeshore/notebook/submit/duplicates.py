@@ -49,6 +49,7 @@ def duplicate_note(plane: Plane, queue: str, envelopes: Iterable[bytes]) -> str 
 
 
 def _fingerprint_in(data: bytes | None) -> str | None:
-    envelope = stored_envelope(data)
-    fingerprint = None if envelope is None else envelope.cfg.get("fingerprint")
-    return fingerprint if isinstance(fingerprint, str) else None
+    match getattr(stored_envelope(data), "cfg", None):
+        case {"fingerprint": str(fingerprint), "record": {"file": str(file)}}:
+            return fingerprint + file
+    return None

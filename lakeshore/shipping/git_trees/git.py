@@ -111,6 +111,12 @@ class Repository:
             return None
         return cls(Path(os.fsdecode(result.stdout.rstrip(b"\n"))))
 
+    def head(self, *, with_status: bool) -> tuple[str, bool]:
+        """Return the commit, or "" if there is none, and whether tracked files but notebooks have changed."""
+        commit = _run(self.top, ["rev-parse", "-q", "--verify", "HEAD"], {}, check=False).stdout
+        status = ["status", "--porcelain", "-uno", "--ignore-submodules", "--", ":!*.ipynb"]
+        return commit.decode().strip(), with_status and bool(_run(self.top, status, {}, check=False).stdout)
+
     def state(self) -> tuple[Any, ...]:
         """Return a fingerprint of HEAD, the staged changes and the modified files, for detecting changes."""
         head = _run(self.top, ["rev-parse", "-q", "--verify", "HEAD"], {}, check=False).stdout
