@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import functools
 import os
 import re
@@ -14,6 +15,8 @@ from typing import Any, Final
 
 _FICLONE: Final = 0x40049409
 _WAL_HEADER: Final = re.compile(rb"SQLite format 3\0..\x02", re.DOTALL)
+_without_clones: Final[set[int | None]] = set()
+"""The devices that have refused one. Each attempt creates and removes a file."""
 
 
 def clone(source: str, target: str) -> bool:
@@ -24,11 +27,16 @@ def clone(source: str, target: str) -> bool:
         return False
     import fcntl  # Windows has none
 
+    device = None
     try:
+        if (device := os.stat(source).st_dev) in _without_clones:  # noqa: PTH116 - faster
+            return False
         with Path(source).open("rb") as old, Path(target).open("xb") as new:
             fcntl.ioctl(new, _FICLONE, old.fileno())
         shutil.copystat(source, target)
-    except OSError:
+    except OSError as error:
+        if error.errno == errno.EOPNOTSUPP:
+            _without_clones.add(device)
         Path(target).unlink(missing_ok=True)
         return False
     return True

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import posixpath
 from typing import Any, Final, NamedTuple
 
 from lakeshore.errors import UnpackError
-from lakeshore.operations.stored import StoredFacts, key_of
+from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.files import job_key
 from lakeshore.wire.parcel_records import Kind
 
@@ -43,11 +42,14 @@ class File(NamedTuple):
         None for a directory.
     key : str
         Its key in the control plane's storage of job files, or an empty string if it was not uploaded.
+    start : int or None
+        Where its bytes begin, if that key is a pack of several files.
     """
 
     name: str
     size_bytes: int | None
     key: str = ""
+    start: int | None = None
 
 
 class Outputs(NamedTuple):
@@ -105,7 +107,8 @@ def _files(stored: StoredFacts, folder: str, prefix: str) -> list[File]:
         File(
             str(each.name),
             _size(each.size_bytes),
-            job_key(stored.id, posixpath.join(prefix, key_of(each.name))) if each.content else "",
+            job_key(stored.id, stored.full_key(each.name, prefix)) if each.content else "",
+            _size(stored.packed[each.name].start) if each.name in stored.packed else None,
         )
         for each in stored.written
     ]

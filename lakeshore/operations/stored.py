@@ -22,6 +22,7 @@ key              content
 from __future__ import annotations
 
 import os
+import posixpath
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NotRequired, Required, Self, TypedDict
@@ -150,6 +151,7 @@ class WorkspaceReport(TypedDict, total=False):
     sought: dict[str, int]
     missing: list[str]
     written: list[list[Any]]
+    packed: dict[str, list[Any]]
     removed: list[str]
     created: list[str]
     appended: list[str]
@@ -231,6 +233,14 @@ class Written(NamedTuple):
     content: str | None
 
 
+class Packed(NamedTuple):
+    """The place of a file within one of its job's packs. See `lakeshore.shipping.packs`."""
+
+    key: str
+    start: int
+    size_bytes: int
+
+
 def key_of(name: str) -> str:
     """Return the key under which a file is stored. A key cannot lead outside its scope."""
     return "/".join("^" if part == ".." else part for part in name.split("/"))
@@ -289,6 +299,8 @@ class StoredFacts:
         Where its own files are, if it belongs to a sweep.
     written : list of Written
         The files that it wrote there.
+    packed : dict
+        The places of those that have no key of their own, by name.
     removed, created : list of str
         The files and directories that it removed there, and the directories that it created.
     has_listed_files : bool
@@ -332,6 +344,7 @@ class StoredFacts:
     folder: str | None = None
     area: str | None = None
     written: list[Written] = field(default_factory=list)
+    packed: dict[str, Packed] = field(default_factory=dict)
     removed: list[str] = field(default_factory=list)
     created: list[str] = field(default_factory=list)
     appended: list[str] = field(default_factory=list)
@@ -360,6 +373,10 @@ class StoredFacts:
             return []
         return records_from_stored(self.ending.get("records", []))
 
+    def full_key(self, name: str, prefix: str) -> str:
+        """Return the key that has the bytes of a `written` file. `prefix` is the scope of the job's keys."""
+        return self.packed[name].key if name in self.packed else posixpath.join(prefix, key_of(name))
+
     @classmethod
     def of(cls, plane: Plane, id: str, *, until_ending: bool = False) -> Self:
         """Return what a job has stored so far, as `read` finds it."""
@@ -384,6 +401,7 @@ class StoredFacts:
         self.ending = None
         self._parts = None
         self.written = []
+        self.packed = {}
         self.removed = []
         self.created = []
         self.appended = []
@@ -442,6 +460,7 @@ class StoredFacts:
             self.sought = report.get("sought", {})
         else:
             self.written = [Written(*fields) for fields in report["written"]]
+            self.packed = {name: Packed(*place) for name, place in report.get("packed", {}).items()}
             self.removed = report.get("removed", [])  # old workers omit these two
             self.created = report.get("created", [])
             self.appended = report.get("appended", [])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import posixpath
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Final, cast
 from lakeshore import settings
 from lakeshore.base.text import some
 from lakeshore.context import current
-from lakeshore.errors import job_not_found
+from lakeshore.errors import DispatchError, job_not_found
 from lakeshore.keys import KeyNotFound, inside, join
 from lakeshore.operations.stored import StoredFacts, key_of
 from lakeshore.outputs import finding
@@ -23,6 +24,7 @@ from lakeshore.planes import files
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.remote import RemotePlane
+from lakeshore.shipping.packs import unpack
 from lakeshore.tracking.stamps import time_stamp_of
 from lakeshore.wire.envelope import stored_envelope
 
@@ -37,7 +39,7 @@ _CLOCK_SECONDS: Final = 2.0
 def fetch(
     plane: Plane, id: str, key: str, dest: str | os.PathLike[str] | None, *, is_listed: bool = False
 ) -> Path:
-    """Carry out `SyncQueue.fetch`. With `is_listed`, the caller has already read the job's list of files."""
+    """Carry out `SyncQueue.fetch`. With `is_listed`, the caller knows that the file has this key."""
     data = plane.envelope(id)
     if data is None:
         raise job_not_found(id, "fetch")
@@ -85,22 +87,28 @@ def _fetch_written(remote: RemotePlane, stored: StoredFacts, prefix: str, full: 
     """Download what a job wrote at or below a path in its owner's directory. Return False if nothing."""
     if full in stored.keys:  # it came from `run.write`
         return False
-    fetched = []
+    places = {}
     lacking = []
-    lost = []
     for file in stored.written:
         key = posixpath.join(prefix, key_of(file.name))
         if full and not f"{key}/".startswith(f"{full}/"):
             continue
-        place = target
-        if file.content and key != full:
-            place /= join("", key.removeprefix(f"{full}/"), "key")  # the name must not lead elsewhere
-        if file.content and files.fetch(remote, files.JOBS, files.job_key(stored.id, key), place):
-            fetched.append(file.name)
-        elif file.content:
-            lost.append(file.name)
-        else:
+        if not file.content:
             lacking.append(file.name)
+        elif key == full:
+            places[file.name] = target
+        else:  # the name must not lead elsewhere
+            places[file.name] = target / join("", key.removeprefix(f"{full}/"), "key")
+    is_found = {}
+    for name, data in unpack(stored, places):
+        is_found[name] = data is not None
+        if data is not None:
+            _replace(places[name], data)
+    for name in places.keys() - is_found.keys():
+        key = files.job_key(stored.id, stored.full_key(name, prefix))
+        is_found[name] = files.fetch(remote, files.JOBS, key, places[name])
+    fetched = [name for name in places if is_found[name]]
+    lost = [name for name in places if not is_found[name]]
     if lost:
         text = f"the server's storage has lost {some(lost)} of job {stored.id}. A backup may have it"
         if not fetched:
@@ -111,11 +119,23 @@ def _fetch_written(remote: RemotePlane, stored: StoredFacts, prefix: str, full: 
     if fetched and stored.is_shared:
         _log.warning(
             "another job ran in the same directory as job %s. If both wrote %s, this may be the other job's "
-            "version. To keep each job's version, use different names or run.write",
+            "version. To keep each job's version, use different names",
             stored.id,
             some(fetched),
         )
     return bool(fetched)
+
+
+def _replace(path: Path, data: bytes) -> None:
+    draft = path.with_name(f".fetching-{os.urandom(8).hex()}")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        draft.write_bytes(data)
+        draft.replace(path)
+    except OSError as error:
+        with contextlib.suppress(OSError):
+            draft.unlink()
+        raise DispatchError(f"cannot write {str(path)!r} ({error.strerror}). Choose another place.") from None
 
 
 def _fetch_local(plane: Plane, id: str, key: str, full: str, dest: str | os.PathLike[str] | None) -> Path:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import math
-import posixpath
 import time
 from collections.abc import Callable
 
-from lakeshore.operations.stored import StoredFacts, key_of
+from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.file_checks import FileCheck
 from lakeshore.planes.files import JOBS, job_key
 from lakeshore.server.blobs import BlobStore, FileStore, ObjectKey
@@ -66,5 +65,5 @@ def _look_for_files(plane: NamespaceStore, id: str, has: Callable[[ObjectKey], b
     found = {key: is_present(key) for key in stored.keys} if stored.is_uploaded else {}
     for file in stored.written:
         if file.content is not None:
-            found[file.name] = is_present(posixpath.join(prefix, key_of(file.name)))
+            found[file.name] = is_present(stored.full_key(file.name, prefix))
     return found

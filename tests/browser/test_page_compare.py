@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from playwright.sync_api import expect
+from support.team import Lab
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, run, run_worker, thunk
 from lakeshore.server import Options, create_app
@@ -77,3 +78,28 @@ def test_jobs_are_selected_compared_and_their_files_downloaded(
             page.get_by_role("button", name="Download model.txt").press("Enter")
         assert Path(download.value.path()).read_text() == "lr=0.1"
         assert faults == []
+
+
+def test_a_file_is_downloaded_from_its_pack(browser: Any, tmp_path: Path, monkeypatch: Any) -> None:
+    def write() -> str:
+        for n in range(20):
+            Path(f"{n:02}.txt").write_text(f"file {n:02}")
+        return "done"
+
+    with closing(Lab(tmp_path, monkeypatch)) as lab, browser.new_context() as context:
+        lab.serve()
+        lab.workers()
+        monkeypatch.chdir(lab.home("a"))
+        job = lab.queue("a").submit(thunk(write))
+        lab.queue("a").result(job, timeout=120)
+        context.set_default_timeout(90_000)
+        page = context.new_page()
+        page.goto(lab.url)
+        page.locator("#token").fill(lab.token("a"))
+        page.keyboard.press("Enter")
+        page.locator(f"#j-{job}").click()
+        page.locator("section[aria-label=Result]").wait_for()
+        for n in (10, 15):
+            with page.expect_download() as download:
+                page.get_by_role("button", name=f"Download {n}.txt").press("Enter")
+            assert Path(download.value.path()).read_text() == f"file {n}"

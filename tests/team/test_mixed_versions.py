@@ -29,6 +29,18 @@ for name in ("old", "new"):
     version, model = q.result(q.submit(lakeshore.thunk(train)), timeout=200).load()
     print(version, model.weights[-1])
 """
+FILES = """
+import lakeshore, pathlib, sys
+
+def write():
+    for n in range(30):
+        pathlib.Path(f"{n}.txt").write_text(str(n))
+
+q = lakeshore.SyncQueue(sys.argv[1])
+job = q.submit(lakeshore.thunk(write))
+q.result(job, timeout=200)
+print(sum(int(path.read_text()) for path in q.fetch(job, ".").iterdir()))
+"""
 OPEN = """
 import lakeshore
 if address.startswith("postgres"):
@@ -121,6 +133,16 @@ def test_clients_and_workers_of_the_previous_release_use_the_new_server(lab, rel
     lab.variables["a"] = previous
     listed = lab.shell("a", "ls")
     assert listed.returncode == 0 and job[-6:] in listed.stdout
+
+
+@pytest.mark.parametrize("queue", ["old", "new"])
+def test_a_client_of_the_previous_release_fetches_many_small_files(lab, release, queue):
+    previous = release()
+    lab.start("service", "worker", "start", "--queue", "old", "--allow-pickled", env=previous)
+    lab.workers(queue="new")
+    command = [sys.executable, "-c", FILES, queue]
+    env = os.environ | lab.env("a") | previous
+    assert subprocess.check_output(command, env=env, cwd=lab.home("a"), text=True).split() == ["435"]
 
 
 def test_the_server_refuses_the_clients_and_workers_of_an_earlier_release(lab, release):

@@ -3,6 +3,7 @@
 import hashlib
 import importlib
 import io
+import json
 import os
 import re
 import shutil
@@ -19,7 +20,9 @@ from support.team import CLI, Lab
 from support.waiting import wait_until
 
 from lakeshore import DispatchError, run, thunk
+from lakeshore.keys import KeyNotFound
 from lakeshore.planes import files
+from lakeshore.planes.file_checks import check_on_server
 from lakeshore.planes.owners import WAITS, reason_to_wait
 from lakeshore.planes.place import machine_id
 
@@ -126,6 +129,38 @@ job = train()"""
     kernel.ok("%lakeshore fetch job")
     assert (project / "checkpoint.pt").read_text() == f"{name}edited"
     assert shared.queue("c").fetch(first, "checkpoint.pt").read_text() == name
+
+
+@needs_sshd
+def test_many_small_files_share_their_uploads(shared, member, tmp_path):
+    kernel, project = member("a")
+    code = """def write(sizes):
+    os.mkdir("out")
+    for n, size in enumerate(sizes):
+        Path(f"out/{n}").write_bytes(bytes([n]) * size)
+job = write(sizes)"""
+    sizes = [0] * 12 + [200_000] * 30 + [300_000]
+    expected = {str(n): bytes([n]) * size for n, size in enumerate(sizes)}
+    kernel.ok(f"sizes = {sizes}")
+    job, _ = submit(shared, "a", kernel, code)
+    kernel.ok("%lakeshore fetch job")
+    queue = shared.queue("c")
+    for folder in (project / "out", queue.fetch(job, "out")):
+        assert {path.name: path.read_bytes() for path in folder.iterdir()} == expected
+    assert queue.fetch(job, "out/40", tmp_path / "one").read_bytes() == expected["40"]
+
+    records = {path: json.loads(path.read_text()) for path in shared.home("server").rglob("keys/*")}
+    records = {path: each["key"] for path, each in records.items() if each["key"].startswith(job)}
+    assert len(records) == 10 + 2 + 1
+    assert check_on_server(queue.plane).missing == []
+    for path, key in records.items():
+        if ".lakeshore-packs" in key:
+            path.unlink()
+    assert len(check_on_server(queue.plane).missing) == 32
+    (project / "out" / "40").unlink()
+    assert "storage has lost it" in kernel.run("%lakeshore fetch job").text
+    with pytest.raises(KeyNotFound, match="storage has lost out/40"):
+        queue.fetch(job, "out/40")
 
 
 @needs_sshd

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import posixpath
+from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -12,10 +13,11 @@ from typing import Final
 from lakeshore.cell_jobs.returned.holding import hold_jobs
 from lakeshore.errors import NotSupported, UnknownInvocation
 from lakeshore.keys import KeyNotFound
-from lakeshore.operations.stored import key_of
+from lakeshore.operations.stored import StoredFacts, key_of
 from lakeshore.planes.content.progress import Bar
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import BATCH_BYTES, AgentFiles, Piece, Range
+from lakeshore.shipping import packs
 from lakeshore.shipping.chunks import Chunk, Download, Drafts, Part, Target, length_of
 from lakeshore.shipping.conflicts import back_up
 from lakeshore.shipping.returned import (
@@ -69,6 +71,8 @@ class _JobDownload:
 
     def run(self, *, is_exact: bool) -> dict[str, str]:
         try:
+            if is_control_plane(self._plane):
+                self._unpack()
             # Small files are usually unchanged, so asking for their versions first would waste a round trip.
             self._transfer(
                 {path: file for path, file in self._missing.items() if file.size_bytes <= BATCH_BYTES}
@@ -80,6 +84,19 @@ class _JobDownload:
             update_pending()
             hold_jobs(self._plane)
         return {file.name: self._problems.get(path, _CHANGING) for path, file in self._missing.items()}
+
+    def _unpack(self) -> None:
+        """Take the files that their jobs have stored in packs."""
+        paths = defaultdict[str, dict[str, str]](dict)
+        for path, file in self._missing.items():
+            if file.is_stored and file.size_bytes <= packs.SMALL_BYTES:
+                paths[file.origin.job][file.name] = path
+        for job, of_job in paths.items():
+            for name, data in packs.unpack(StoredFacts.of(self._plane, job), of_job):
+                with noting_problem(self._problems, of_job[name]):
+                    if data is None:
+                        raise OSError(_LOST)
+                    self._place(of_job[name], _stored_copy(self._plane, self._missing[of_job[name]], data))
 
     def _transfer_rest(self, *, is_exact: bool) -> None:
         """Take each remaining file from the host's directory if its version will do, or else from its job."""
@@ -134,8 +151,8 @@ def _version(file: HostFile | Piece) -> str:
     return f"{file.size_bytes} {file.modified_ns}"
 
 
-def _stored_copy(plane: Plane, file: HostFile) -> Path:
-    """Download the copy that a job has stored, and return its draft."""
+def _stored_copy(plane: Plane, file: HostFile, data: bytes | None = None) -> Path:
+    """Download the copy that a job has stored, unless its `data` is given, and return its draft."""
     from lakeshore.queues.fetching import fetch  # few files come from the plane
 
     if not file.is_stored:
@@ -143,7 +160,10 @@ def _stored_copy(plane: Plane, file: HostFile) -> Path:
     draft = _DRAFTS.place_of(Path(file.path), _version(file))
     draft.parent.mkdir(parents=True, exist_ok=True)
     try:
-        fetch(plane, file.origin.job, key_of(file.name), draft, is_listed=True)
+        if data is None:
+            fetch(plane, file.origin.job, key_of(file.name), draft, is_listed=True)
+        else:
+            draft.write_bytes(data)
     except (KeyNotFound, UnknownInvocation) as error:
         why = PRUNED if isinstance(error, UnknownInvocation) else _LOST
         raise OSError(why if is_control_plane(plane) else _CHANGED) from None

@@ -13,8 +13,9 @@ from typing import NamedTuple
 
 from lakeshore.errors import UnknownInvocation
 from lakeshore.keys import KeyNotFound
-from lakeshore.operations.stored import Written, key_of
+from lakeshore.operations.stored import StoredFacts, Written, key_of
 from lakeshore.planes.contract import Plane
+from lakeshore.shipping.packs import unpack
 from lakeshore.shipping.returned import SMALL_BYTES
 
 
@@ -35,7 +36,9 @@ def coverage(plane: Plane, id: str, file: Written, local: Path) -> Coverage | No
         return None
     with tempfile.TemporaryDirectory() as folder:
         try:
-            theirs = fetch(plane, id, key_of(file.name), Path(folder, "rows"), is_listed=True).read_bytes()
+            theirs = dict(unpack(StoredFacts.of(plane, id), [file.name])).get(file.name)
+            if theirs is None:
+                theirs = fetch(plane, id, key_of(file.name), f"{folder}/rows", is_listed=True).read_bytes()
         except (KeyNotFound, UnknownInvocation):
             return Coverage(job_has_all=False, local_has_all=False)
     ours = local.read_bytes()

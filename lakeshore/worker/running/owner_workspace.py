@@ -24,6 +24,7 @@ from lakeshore.shipping.moved_values import MoveCall
 from lakeshore.shipping.owner_copies import OwnerCopies
 from lakeshore.shipping.owner_trees.places import FarTreeMove, NearTreeMove
 from lakeshore.shipping.owner_trees.workspace import PLACE, TreeWorkspace
+from lakeshore.shipping.packs import FIRST_VERSION, Packer
 from lakeshore.shipping.standby import FarMove, StandbyMove, has_only_waited
 from lakeshore.shipping.workspace import HostedJob, Workspace
 from lakeshore.shipping.written_files import changed_since
@@ -121,12 +122,14 @@ class OwnerWorkspace:
         options = job.options
         if "files" not in options:
             options = FileOptions(files=Manifest().packed(), is_call="origin" not in options)
+        packer = Packer(job.store, self._state.envelope.prefix)
         return dataclasses.replace(
             job,
             options=options,
+            store=packer.add if self._state.envelope.v >= FIRST_VERSION else job.store,
             root=self._owners.path,
             notebook_folders=self._owners.projects,
-            report=lambda facts: self._report(job, facts),
+            report=lambda facts: self._report(job, packer.finish(facts)),
             stores_all="pooled" not in self._state.envelope.fn,
             advice=_SHARE_IT,
             copies=partial(OwnerCopies, owners=self._owners, note=job.note),

@@ -184,14 +184,16 @@ async function act(button, path, success) {
 }
 
 // Downloads a job's file through a signed URL, because a plain link cannot send the token.
-async function download({ ns, key, name }) {
+async function download({ ns, key, name, start, size }) {
   try {
     const body = JSON.stringify({ key: decodeURIComponent(key), operation: "get" });
     const answer = await fetch(`v1/namespaces/${encodeURIComponent(ns)}/storages/jobs/presign`, { method: "POST", headers: headers({ "Content-Type": "application/json" }), body });
     if (!answer.ok) { announce(await problem(answer)); return; }
     const href = "v1/files/" + (await answer.json()).url.split("/").pop();    // relative, for a proxy with a path prefix
-    if ((await fetch(href, { method: "HEAD" })).ok) element("a", "", { href, download: name }).click();
-    else announce("The file is no longer stored on the control plane.");
+    const found = await fetch(href, { method: start ? "GET" : "HEAD" });      // with a start, it is a pack of small files
+    if (!found.ok) { announce("The file is no longer stored on the control plane."); return; }
+    const own = start && URL.createObjectURL((await found.blob()).slice(+start, +start + +size, "application/octet-stream"));
+    element("a", "", { href: own || href, download: name }).click();
   } catch { announce("The control plane is not responding."); }
 }
 
