@@ -18,6 +18,7 @@ import contextlib
 import enum
 import functools
 import io
+import math
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -85,6 +86,37 @@ def redacted(text: str) -> str:
     text = _LONG_RUN.sub(lambda found: "***" if _is_random(found[0]) else found[0], text)
     text = _CERTAIN_FORM.sub(lambda found: f"{found['user']}***@" if found["user"] else "***", text)
     return _POSSIBLE_FORM.sub("***", text)
+
+
+def redacted_lines(lines: Iterable[str], file: str, *, is_private: bool) -> list[str]:
+    """Return the lines of a source or a configuration file of any format, without possible credentials.
+
+    Their name may be on the line of an enclosing block or section. In a file that `is_private`, none needs
+    one. In Python, only values and comments are hidden, since ``for token in text`` is ordinary code.
+    """
+    found = []
+    outer = -2.0 if is_private else math.inf  # the indentation of the block that has credentials
+    for whole in lines:
+        line = whole[:_MOST_OF_LINE]
+        depth = (
+            -1
+            if line.startswith("[")
+            else len(line) - len(line.lstrip(" \t")) + line.lstrip().startswith("-") / 2
+        )
+        if depth <= outer:
+            outer = depth if any(map(is_credential_name, _NAME.findall(line))) else math.inf
+        is_code = file.endswith(".py") and not _PLAIN_SETTING.fullmatch(line)
+        is_named = outer < math.inf and (is_code or not file.endswith(".py"))
+        line = (_LITERAL if is_code else _SETTING).sub(functools.partial(_without_text, is_named), line)
+        found.append(_POSSIBLE_FORM.sub("***", _CERTAIN_FORM.sub("***", line)))
+    return found
+
+
+def _without_text(is_named: bool, found: re.Match[str]) -> str:
+    name = "".join(_NAME.findall(found.string, 0, found.start("text"))[-1:])
+    text = found["text"].strip(" \"',")
+    is_hidden = is_named or is_possible_credential(name, text) or (" " in text and redacted(text) != text)
+    return f"{found['start']}***{found['end']}" if is_hidden and text else found[0]
 
 
 def _without_value(found: re.Match[str]) -> str:
@@ -208,6 +240,13 @@ _ASSIGNMENT: Final = re.compile(
     re.VERBOSE | re.IGNORECASE,
 )
 """A named value within a text, such as a connection string, the query of a URL, or JSON."""
+_NAME: Final = re.compile(r"[\w-]+")
+_MOST_OF_LINE: Final = 1000
+_SETTING: Final = re.compile(
+    r"""^(?P<start>[\s"'<{-]*+(?:[\w.-]++["']?\s*(?::(?!//)|[=>])\s*)?)(?P<text>.*)(?P<end>)"""
+)
+_PLAIN_SETTING: Final = re.compile(r"""\s*[\w.-]++\s*[:=]\s*[^\s(["']+""")
+_LITERAL: Final = re.compile(r"""(?P<start>(["'])|#)(?P<text>.*?)(?P<end>\2|$)""")
 _SIGN: Final = re.compile("[=:]")
 _SCHEME: Final = re.compile(f"(?i)^({'|'.join(SCHEMES)}) ")
 _PLACEHOLDER: Final = re.compile(

@@ -62,6 +62,7 @@ load_on_click: Callable[[Any, Any, str], list[str]] = _lazy("cell_jobs.variables
 load_pickled: Callable[[Any, Any], Any] = _lazy("functions.pickler", "loads")
 load_variables: _LoadVariables = _lazy("cells.load", "variables")
 pruning_files: Callable[[Any], AbstractContextManager[None]] = _lazy("shipping.own_folders.layout", "pruning")
+rerun: Callable[[Any, list[str]], list[str]] = _lazy("calls.rerun", "rerun")
 resuming_call: Callable[[Any, Any, Any, list[Any], dict[str, Any]], Any]
 resuming_call = _lazy("cells.resume.calls.running", "ResumingCall")
 save_notebook: _SaveNotebook = _lazy("notebook_jobs.saved", "save_notebook")

@@ -159,10 +159,11 @@ class ParcelCall:
             self._state.note(note)
         for label in sorted(set_up.current.missing.keys() - set_up.current.omissions.keys()):
             self._state.note(f"{label} could not be repeated in this job")
-        is_scheduled = option["id"] != self._state.envelope.id
+        id = option.get("repeats", self._state.envelope.id)
+        is_scheduled = option["id"] != id
         if is_scheduled or option["number"]:
             numbers = (n for each in self._records if each.is_shared or is_scheduled for n in each.generators)
-            branch = self._state.envelope.id if is_scheduled else option["number"]
+            branch = id if is_scheduled else option["number"]
             randomness.move_on(map(self._table.objects.__getitem__, numbers), branch)
         function = values[option["places"][FUNCTION]]
         return function.fn if isinstance(function, BodyWrapper) else function, args, kwargs

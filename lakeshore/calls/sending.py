@@ -57,7 +57,8 @@ from lakeshore.functions.results import shown
 from lakeshore.functions.source import qualname_of, source_text, where
 from lakeshore.functions.submitter import is_in_notebook, notebook_shell
 from lakeshore.functions.thunk import TRIAL, Thunk
-from lakeshore.operations.records import Recording
+from lakeshore.functions.uses import versions_behind
+from lakeshore.operations.records import Recording, Usage
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.hosted import host_of
@@ -118,8 +119,8 @@ def describe(
     ready: deque[tuple[_Calls, int]] = batch[call]
     packed, number = ready.popleft()
     described = packed.describe(call, number, reference, id)
-    if Recording in batch:  # only the first call has new names
-        described.cfg["record"] = batch[Recording].take(id, *(() if number else packed.mentioned()))
+    if Recording in batch:
+        described.cfg["record"] = batch[Recording].take(id, packed.usage)
     return described
 
 
@@ -235,6 +236,7 @@ class _Calls:
                     "the seed depends on RANK, but it was set before the ranks exist, so they start without "
                     "a seed. Set it inside the function"
                 )
+        self._generator_modules = sent
         for name, state in states.items():
             values[process_settings.generator_label(name)] = state
             if name not in sent:
@@ -452,12 +454,13 @@ class _Calls:
         resume = resume_option(self._plane, fn["kind"], self._sources) if call.options.resume else None
         return Described(fn, args, kwargs, cfg, resume)
 
-    def mentioned(self) -> tuple[list[str], set[str]]:
-        """Return the modules that the calls use, and the strings in the calls and in the user's modules."""
-        sources = [self._bundle.modules[name].source for name in self._bundle.needed]
+    @functools.cached_property
+    def usage(self) -> Usage:
+        """What the calls use, for their record."""
+        own = {name: self._bundle.modules[name] for name in self._bundle.needed}
+        used = self._collector.used_modules() | self._generator_modules
         imports = environment.imports(self._light, self._table.namespace)
-        modules = [*self._bundle.needed, *self._collector.used_modules(), *imports]
-        return modules, self._texts.union(*map(strings_in, sources))
+        return Usage(own, [*used, *imports], self._texts, versions_behind(used, own), self._generator_modules)
 
     def _function_fields(self, call: Thunk) -> dict[str, Any]:
         body = _body(call)

@@ -44,6 +44,7 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
         "cancel": jobs.cancel,
         "interrupt": jobs.interrupt,
         "requeue": jobs.requeue,
+        "rerun": submit.rerun,
         "tag": jobs.tag,
         "rename": jobs.rename,
         "delete": space.delete,

@@ -17,9 +17,10 @@ import typer
 from typer import Argument, Option
 
 from lakeshore import settings
+from lakeshore.base import hooks
 from lakeshore.base.text import nearest, parse_assignment, parse_duration
 from lakeshore.cli import output
-from lakeshore.cli.jobs import find_id, wait_for, warnings_as_messages
+from lakeshore.cli.jobs import find_all, find_id, wait_for, warnings_as_messages
 from lakeshore.cli.options import (
     Id,
     Json,
@@ -34,7 +35,10 @@ from lakeshore.cli.options import (
 )
 from lakeshore.context import scope
 from lakeshore.errors import DispatchError
-from lakeshore.operations.summary import schedule_cells, schedule_row
+from lakeshore.operations import records
+from lakeshore.operations.find import stored_members
+from lakeshore.operations.members import Members
+from lakeshore.operations.summary import listed_envelope, schedule_cells, schedule_row
 from lakeshore.operations.why import shell_command, without_worker
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
@@ -378,6 +382,19 @@ def put(
 
 
 @with_plane
+def rerun(plane: Plane, ref: Id, json: Json = False) -> None:
+    """Repeat a job or a sweep exactly as it was submitted, and print the new ids."""
+    newest = existing_row(plane, find_all(plane, ref)[0], "rerun")
+    members = Members.of(listed_envelope(plane, newest["id"]))
+    if members is not None and members.name == ref:
+        ids = hooks.rerun(plane, stored_members(plane, members, newest["queue"]))
+    else:
+        ids = hooks.rerun(plane, [find_id(plane, ref)])
+    _say_without_worker(plane, newest["queue"])
+    output.answer({"ids": ids} if len(ids) > 1 else {"id": ids[0]}, "\n".join(ids), json=json)
+
+
+@with_plane
 def fetch(
     plane: Plane,
     ref: Id,
@@ -391,10 +408,24 @@ def fetch(
     ] = None,
     dest: Annotated[str | None, Argument(metavar="DEST", help="The destination file or directory.")] = None,
     root: Root = None,
+    project: Annotated[
+        bool,
+        Option(
+            "--project",
+            help="Write the sources and configuration files that were recorded with the job into a new "
+            "directory, whose name may follow.",
+        ),
+    ] = False,
     json: Json = False,
 ) -> None:
     """Fetch a file that a job wrote, or its present version in a running job, and print its path."""
     id = find_id(plane, ref)
+    if project:
+        if dest is not None:
+            raise typer.BadParameter("--project takes only one directory, and writes all files into it.")
+        folder, n_files = records.write_project(plane, id, key)
+        output.answer({"path": str(folder), "files": n_files}, str(folder), json=json)
+        return
     if key is None:
         from lakeshore.operations.stored import StoredFacts
 

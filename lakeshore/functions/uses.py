@@ -6,7 +6,7 @@ import contextlib
 import functools
 import itertools
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
@@ -21,9 +21,10 @@ from lakeshore.analysis.modules import (
 )
 from lakeshore.analysis.parsing import compile_source
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.analysis.source_scan import imports_in
 from lakeshore.base.file_version import FileVersion
 from lakeshore.inventory import Inventory, canonical, current_inventory, distributions_in
-from lakeshore.planes.requirements import Package
+from lakeshore.planes.requirements import PYTHON, Package
 from lakeshore.wire.registry import CODECS
 
 _EVERYWHERE: Final = frozenset({"", "__main__", "lakeshore_widgets", "cloudpickle"})
@@ -114,6 +115,14 @@ def packages_of(modules: Iterable[str], any_version: Iterable[str] = ()) -> list
         elif not is_importable(top):
             found[top] = Package(top, "", "", False)
     return [list(package) for _, package in sorted(found.items())]
+
+
+def versions_behind(modules: Iterable[str], own: Mapping[str, Sequence[Any]]) -> dict[str, str]:
+    """Return `Record.packages`. Unlike a requirement, it has all that the `own` sources may import."""
+    names = set(modules).union(*(imports_in(source, "") for _, source, *_ in own.values()))
+    tops = {name.partition(".")[0] for name in own}
+    found = packages_of(name for name in names if name.partition(".")[0] not in tops)
+    return {PYTHON: sys.version.split()[0]} | {name: version for _, name, version, _ in found if version}
 
 
 def _imported_by(name: str) -> set[str]:

@@ -48,6 +48,8 @@ def _fetch(p: Parser) -> None:
         action="store_true",
         help="wait until the job has ended, instead of fetching the present versions",
     )
+    what = "write the sources and configuration files that were recorded with the job into a new directory"
+    p.add_argument("--project", nargs="?", const="", metavar="DIR", help=what)
 
 
 def _state(p: Parser, allowed: Collection[State]) -> None:
@@ -230,6 +232,12 @@ def _requeue(p: Parser) -> None:
         action="store_true",
         help="resume from the job's snapshot or checkpoint instead of starting over",
     )
+
+
+def _rerun(p: Parser) -> None:
+    add_ref(p)
+    p.add_argument("--wait", action="store_true", help="block until the new jobs finish")
+    p.add_argument("--text", action="store_true", help="display plain text instead of a widget")
 
 
 def _tag(p: Parser) -> None:
@@ -456,6 +464,7 @@ GROUPS: Mapping[str, Mapping[str, Command]] = {
     "Start jobs": {
         "submit": (add_submit, "submit a cell or a notebook to a queue, without waiting"),
         "run": (add_run, "run the cell as a job, wait for it, and load its variables"),
+        "rerun": (_rerun, "repeat a job or a sweep exactly as it was submitted"),
         "worker": (_worker, "start, stop or show this kernel's workers"),
     },
     "Follow jobs": {

@@ -39,7 +39,7 @@ from lakeshore.notebook.selection import (
 )
 from lakeshore.notebook.tables import Count, Record, Table, Text, say
 from lakeshore.notebook.waiting import after_waiting, last_save
-from lakeshore.operations import actions, connect, summary
+from lakeshore.operations import actions, connect, records, summary
 from lakeshore.operations.find import full_id, queue_not_found, rows_of, unknown_name, unknown_queue
 from lakeshore.operations.holders import holders
 from lakeshore.operations.ownership import of_owner, pruning, selecting
@@ -85,6 +85,12 @@ class LineCommands:
         from lakeshore.planes.hosted import host_of
 
         plane, ids = find_sweep(self.shell, options.ref, names)
+        if options.project is not None:
+            if options.files or options.force:
+                raise UsageError("--project writes all files into a new directory. Omit FILE and --force.")
+            folder, n_files = records.write_project(plane, ids[-1], options.project)
+            say([f"wrote {n_files:,} {plural(n_files, 'file')} to {folder}"])
+            return
         is_hosted = host_of(plane).placement() is not None
         # In a notebook that runs as a job, nobody would read the note that a version is not the final one.
         waits = options.wait or settings.running_notebook() is not None
@@ -301,6 +307,11 @@ class LineCommands:
         if any(row["requeued"] for row in rows):
             say([f"{_AS_SUBMITTED}. If you have changed the code since, run the job's cell again instead"])
         return Table(rows, ("id", "requeued", "state"), empty="nothing to requeue")
+
+    def _rerun(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:
+        from lakeshore.notebook.rerun import rerun
+
+        return rerun(self.shell, options, names)
 
     def _why(self, options: argparse.Namespace, names: dict[str, Any]) -> Why:
         plane, id = find_job(options.ref, names)

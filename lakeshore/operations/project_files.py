@@ -20,11 +20,11 @@ from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import TransportError
 from lakeshore.shipping.credentials import is_credential
 
-_ALSO_OF_DATA: Final = (".json", ".txt", ".xml")
+ALSO_OF_DATA: Final = (".json", ".txt", ".xml")
 SUFFIXES: Final = (
     ".py", ".pyx", ".sh", ".bash", ".sbatch", ".slurm", ".sql", ".r", ".R", ".jl", ".lua", ".cu", ".yaml",
     ".yml", ".toml", ".jsonnet", ".libsonnet", ".json5", ".jsonc", ".cfg", ".ini", ".conf", ".config", ".gin",
-    ".properties", ".j2", ".jinja", ".jinja2", ".tmpl", ".prompt", *_ALSO_OF_DATA,
+    ".properties", ".j2", ".jinja", ".jinja2", ".tmpl", ".prompt", *ALSO_OF_DATA,
 )  # fmt: skip
 FILE_BYTES: Final = 256 * 1024
 LARGE_FILE_BYTES: Final = 4 * 1024**2
@@ -41,6 +41,7 @@ _TURN: Final = 100
 _SKIPPED: Final = (".", "__pycache__", "node_modules", "site-packages")
 _OF_ENVIRONMENTS: Final = frozenset({"pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"})
 _SEPARATORS: Final = re.compile(r"[\s='\",;<>|]+")
+_LITERAL: Final = re.compile(rb"""["']([\w./~-]*+/[\w./-]*+)["'{]""")
 _BESIDE: Final = re.compile(r"(\.\./)+\w[\w/-]*")
 
 
@@ -116,7 +117,7 @@ class ProjectFiles:
                     return
                 if name.startswith(_SKIPPED):
                     continue
-                if name.endswith(_ALSO_OF_DATA):
+                if name.endswith(ALSO_OF_DATA):
                     doubtful.append(each)
                 elif name.endswith(SUFFIXES):
                     files.append(each)
@@ -151,8 +152,9 @@ class ProjectFiles:
             self._n_files += 1
             self._n_bytes += status.st_size
 
-    def take_new(self, texts: Iterable[str]) -> dict[str, FileVersion]:
-        """Add the files that `texts` name. Return those that no earlier call has returned."""
+    def take_new(self, texts: Iterable[str], sources: Iterable[bytes]) -> dict[str, FileVersion]:
+        """Add the files that some texts and sources name. Return those that no earlier call has returned."""
+        texts = [*texts, *(each.decode() for source in sources for each in _LITERAL.findall(source))]
         short = [text for text in texts if len(text) < 4096 and "." in text and "\0" not in text]
         words = sorted({*short, *(word for text in short for word in _SEPARATORS.split(text))})
         for word in islice((each for each in words if each.endswith(SUFFIXES)), DATA_FILES):

@@ -11,34 +11,66 @@ import contextlib
 import json
 import os
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path, PureWindowsPath
-from typing import Any, Final, Self, TypedDict
+from typing import Any, Final, NamedTuple, Self, TypedDict
 
 from blake3 import blake3
 
 from lakeshore import settings
 from lakeshore.base.file_version import FileVersion, modified_at
 from lakeshore.base.posix import read_file
+from lakeshore.base.text import plural, some
 from lakeshore.errors import LakeshoreError
 from lakeshore.operations.project_files import ProjectFiles
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import machine_id, short_id
+from lakeshore.wire.envelope import stored_envelope
 from lakeshore.wire.job_config import Record
 
+OUTSIDE: Final = "outside"
 _UNDER_WAY: Final = ".new"
 _LONGEST_SUBMISSION_SECONDS: Final = 86400.0
 _digests: Final[dict[str, tuple[FileVersion, str]]] = {}
 
 
 class Manifest(TypedDict):
-    """The notebook's directory, the project's top, and each real path's digest, size and ``st_mtime_ns``."""
+    """One state of a project.
+
+    Attributes
+    ----------
+    folder, root : str
+        The notebook's directory, and the project's top.
+    files : dict
+        The digest, the size and the ``st_mtime_ns`` of each file, by its real path.
+    imported : dict
+        The digest of each module that the job runs in another version, because it was not reloaded.
+    """
 
     folder: str
     root: str
     files: dict[str, list[Any]]
+    imported: dict[str, str]
+
+
+class Usage(NamedTuple):
+    """What a job uses.
+
+    Attributes
+    ----------
+    own : mapping
+        The user's modules that its code leads to, as sequences that start with the file and the source.
+    modules, texts : collection of str
+        The other modules that it imports, and its strings, which may name files.
+    """
+
+    own: Mapping[str, Sequence[Any]] = {}
+    modules: Collection[str] = ()
+    texts: Collection[str] = ()
+    packages: Mapping[str, str] = {}
+    generators: Collection[str] = ()
 
 
 def _folder() -> Path:
@@ -56,10 +88,13 @@ class Recording(contextlib.AbstractContextManager["Recording"]):
 
     def __init__(self, plane: Plane) -> None:
         self._folder = _folder()
+        self._contents = f"{self._folder / 'files'}{os.sep}"
         self._use = self._folder / "uses" / f"{_key_of(plane)}-{os.urandom(8).hex()}.jobs"
         self._project: ProjectFiles | None = None
         self._files: dict[str, list[Any]] = {}
-        self._record = Record(file="", at=time.time())
+        self._imported: dict[str, str] = {}
+        self._usage: Usage | None = None
+        self._record = Record(file="", at=time.time(), packages={}, generators=[])
 
     def __enter__(self) -> Self:
         with _explained():
@@ -73,20 +108,36 @@ class Recording(contextlib.AbstractContextManager["Recording"]):
         with contextlib.suppress(OSError):  # then it counts as under way for a day
             self._use.with_suffix(_UNDER_WAY).unlink()
 
-    def take(self, id: str, modules: Iterable[str] = (), texts: Iterable[str] = ()) -> Record:
-        """Return the ``record`` option of a job, which uses `modules`. Its `texts` may name further files."""
-        with _explained():
-            if self._project is None:
-                self._project = ProjectFiles(modules)
-                self._record.update(self._project.commit())
-            found = self._project.take_new(texts)
-            if found or not self._record["file"]:
-                self._files |= {path: entry for path in found if (entry := self._stored(path, found[path]))}
-                manifest = Manifest(folder=self._project.folder, root=self._project.root, files=self._files)
-                data = json.dumps(manifest, sort_keys=True).encode()
-                self._record["file"] = str(self._folder / f"{blake3(data).hexdigest(16)}.json")
-                self._write(self._record["file"], data)
+    def take(self, id: str, usage: Usage) -> Record:
+        """Return the ``record`` option of a job. The project is only scanned for the first one."""
+        if usage != self._usage:
+            self._usage = usage
+            self._record.update({"packages": dict(usage.packages), "generators": sorted(usage.generators)})
+            with _explained():
+                self._add(usage)
         return self.share(id, self._record.copy())
+
+    def _add(self, usage: Usage) -> None:
+        if self._project is None:
+            self._project = ProjectFiles([*usage.own, *usage.modules])
+            self._record.update(self._project.commit())
+        sources = {
+            os.path.realpath(file): source for file, source, *_ in usage.own.values() if file and source
+        }
+        found = self._project.take_new(usage.texts, sources.values())
+        if self._record["file"] and not found:
+            return
+        self._files |= {path: entry for path in found if (entry := self._entry_of(path, found[path]))}
+        for path, source in sources.items():
+            if blake3(source).hexdigest(16) not in self._files.get(path, ()):
+                self._imported[path] = self._stored(source)
+        project = self._project
+        manifest = Manifest(
+            folder=project.folder, root=project.root, files=self._files, imported=self._imported
+        )
+        data = json.dumps(manifest, sort_keys=True).encode()
+        self._record["file"] = str(self._folder / f"{blake3(data).hexdigest(16)}.json")
+        self._write(self._record["file"], data)
 
     def share(self, id: str, record: Record) -> Record:
         """Keep a record for as long as this job exists, and return it."""
@@ -94,22 +145,25 @@ class Recording(contextlib.AbstractContextManager["Recording"]):
             file.write(f"{id} {PureWindowsPath(record['file']).name}\n")
         return record
 
-    def _stored(self, path: str, version: FileVersion) -> list[Any] | None:
+    def _entry_of(self, path: str, version: FileVersion) -> list[Any] | None:
         """Store a file's content, and return its entry of the manifest, or None if it cannot be read."""
-        files = f"{self._folder}{os.sep}files{os.sep}"
         known, digest = _digests.get(path, (None, ""))
-        if known != version or not _touch(files + digest):
+        if known != version or not _touch(self._contents + digest):
             is_settled = version.is_settled()
             if (data := read_file(path)) is None:
                 return None
-            digest = blake3(data).hexdigest(16)
-            self._write(files + digest, data)
+            digest = self._stored(data)
             if is_settled:
                 _digests[path] = version, digest
         return [digest, *version.portable]
 
+    def _stored(self, data: bytes) -> str:
+        digest = blake3(data).hexdigest(16)
+        self._write(self._contents + digest, data)
+        return digest
+
     def _write(self, path: str, data: bytes) -> None:
-        if read_file(path) != data or not _touch(path):  # a power cut may have emptied it
+        if not _touch(path) or read_file(path) != data:  # a power cut may have emptied it
             draft = f"{path}.{self._use.name}"
             with open(draft, "wb") as file:  # noqa: PTH123 - several times as fast
                 file.write(data)
@@ -135,11 +189,28 @@ def _explained() -> Iterator[None]:
         ) from None
 
 
-def manifest_of(record: object) -> Manifest | None:
+def files_of(record: object) -> dict[str, str] | None:
+    """Return the digest of each file by its path below the project's top, as the job has it.
+
+    Files beside the project are below `OUTSIDE`. Return None if this user does not have the record.
+    """
+    if (manifest := manifest_of(record)) is None:
+        return None
+    digests = {path: digest for path, (digest, *_) in manifest["files"].items()} | manifest["imported"]
+    return {name_in(manifest, path): digest for path, digest in digests.items()}
+
+
+def name_in(manifest: Manifest, path: str) -> str:
+    """Return the key of `files_of` for an absolute path."""
+    root = manifest["root"].rstrip(os.sep) + os.sep
+    name = path.removeprefix(root) if path.startswith(root) else OUTSIDE + os.path.splitdrive(path)[1]
+    return name.replace(os.sep, "/")
+
+
+def manifest_of(record: Any) -> Manifest | None:
     """Return the manifest of a ``record`` option if this user has it. The option is untrusted."""
     with contextlib.suppress(OSError, ValueError, TypeError, KeyError):
-        name = PureWindowsPath(record["file"]).name  # type: ignore[index]
-        manifest: Manifest = json.loads((_folder() / name).read_bytes())
+        manifest: Manifest = json.loads((_folder() / PureWindowsPath(record["file"]).name).read_bytes())
         return manifest
     return None
 
@@ -148,6 +219,65 @@ def content_of(digest: str) -> bytes | None:
     """Return the content of a recorded file, or None if it is gone or damaged."""
     data = read_file(str(_folder() / "files" / digest))
     return data if data is not None and blake3(data).hexdigest(16) == digest else None
+
+
+def contents_of(id: str, record: object) -> dict[str, bytes]:
+    """Return the contents of `files_of` a job's record, or raise an error unless all are here."""
+    if record is None:
+        raise LakeshoreError(f"job {id} has no record of its project. Only the magics record one.")
+    files = files_of(record)
+    found = {name: data for name, digest in (files or {}).items() if (data := content_of(digest)) is not None}
+    if files is None or len(found) < len(files):
+        raise LakeshoreError(
+            f"the files that were recorded with job {id} are missing from {_folder()}. Use the machine, the "
+            "account and the LAKESHORE_HOME from which the job was submitted."
+        )
+    return found
+
+
+def write_project(plane: Plane, id: str, folder: str | None) -> tuple[Path, int]:
+    """Write a job's recorded files into a directory. Return it, and the number of files."""
+    existing_row(plane, id, "fetch")
+    contents = contents_of(id, getattr(stored_envelope(plane.envelope(id)), "cfg", {}).get("record"))
+    top = Path(folder or f"project-{id[-6:].lower()}").expanduser()
+    present = {name for name in contents if os.path.lexists(top / name)}
+    if differing := sorted(name for name in present if read_file(str(top / name)) != contents[name]):
+        raise LakeshoreError(
+            f"nothing was written, because {top} has another version of {some(differing)}. Choose a new "
+            "directory."
+        )
+    try:
+        top.mkdir(mode=0o700, parents=True, exist_ok=True)  # the originals may be private
+        for name in contents.keys() - present:
+            (top / name).parent.mkdir(parents=True, exist_ok=True)
+            (top / name).touch(0o777 if contents[name].startswith(b"#!") else 0o666, exist_ok=False)
+            (top / name).write_bytes(contents[name])
+    except OSError as error:
+        raise LakeshoreError(f"cannot write the project: {error}. Choose another directory.") from None
+    return top, len(contents)
+
+
+def record_text(record: Any) -> str:
+    """Summarize a ``record`` option, which is untrusted, for ``show``."""
+    if type(record) is not dict:
+        return ""
+    files = files_of(record)
+    parts = ["files not available here" if files is None else f"{len(files):,} {plural(len(files), 'file')}"]
+    if commit := commit_of(record):
+        parts.append(f"commit {commit}")
+    match record:
+        case {"generators": [_, *_] as names}:
+            parts.append(f"random state of {', '.join(map(str, names))}")
+    match record:
+        case {"as_of": [_, original]}:
+            parts.append(f"rerun of {original}")
+    return "; ".join(parts)
+
+
+def commit_of(record: Mapping[str, Any]) -> str:
+    """Return a record's commit for display, or "" if it has none."""
+    commit = str(record.get("commit", ""))[:12]
+    return f"{commit} with uncommitted changes" if record.get("is_dirty") else commit
 
 
 def free(plane: Plane, deleted: Collection[str] | None = None) -> None:
@@ -169,7 +299,8 @@ def free(plane: Plane, deleted: Collection[str] | None = None) -> None:
             needed.update(names.values())
         for name in list(needed):
             manifest = manifest_of({"file": name})
-            needed.update(digest for digest, *_ in (manifest["files"].values() if manifest else ()))
+            if manifest is not None:
+                needed.update(manifest["imported"].values(), (each[0] for each in manifest["files"].values()))
         for path in [*folder.glob("*.json*"), *folder.glob("files/*")]:
             if path.name not in needed and modified_at(path, before) < before:
                 path.unlink()

@@ -20,6 +20,7 @@ from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.packages import packages_text
+from lakeshore.operations.records import record_text
 from lakeshore.operations.saving import CELL_TAG, Saving, saving_of
 from lakeshore.operations.status import limits_of, limits_text, needs_of, open_needs
 from lakeshore.planes.base import OUTLINED_BYTES
@@ -50,6 +51,7 @@ _INTERNAL_OPTIONS: Final = (
     "origin",
     "sweep",
     "fingerprint",
+    "record",
     "process",
     "keep",
     "files",
@@ -225,7 +227,7 @@ class JobDetails:
     origin : Origin
         The notebook and the cell. Unlike the summary's origin, it is also known for a very large job.
     call : dict
-        The ``function``, ``transport``, ``arguments``, ``options`` and ``packages`` of the job, where known.
+        The ``function``, ``transport``, ``arguments``, ``options``, ``packages`` and ``record``, where known.
     function_source : str or None
         The source of the job function, if it was sent with the job.
     usage : Usage or None
@@ -309,7 +311,8 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
             "transport": resumable.to_load(fn).get("kind"),
             "arguments": envelope.arguments(),
             "options": {name: value for name, value in envelope.cfg.items() if name not in _INTERNAL_OPTIONS},
-            "packages": packages_text(fn),
+            "packages": packages_text(fn, envelope.cfg.get("record")),
+            "record": record_text(envelope.cfg.get("record")),
         }
     reported = Reported() if row.get("started_at") is None else status_of(plane, row["id"])
     return JobDetails(

@@ -71,6 +71,8 @@ class SweepJob:
         The notebook and the cell that submitted the job.
     definitions : str or None
         The code that its cell uses from other cells. See `definitions_in`.
+    record : dict
+        Its ``record`` option, which is untrusted. It is empty if the job has none.
     last_changes : dict
         The earlier jobs that last changed the variables which its cell reads.
     arguments : dict
@@ -109,6 +111,7 @@ class SweepJob:
     split_result: str = ""
     origin: Origin = field(default_factory=Origin)
     definitions: str | None = None
+    record: dict[str, Any] = field(default_factory=dict)
     last_changes: dict[str, LastChange] = field(default_factory=dict)
     _settings: dict[str, Any] | None = None
     _yielded: Yielded = field(default_factory=Yielded)
@@ -175,8 +178,10 @@ class SweepJob:
         self.origin = replace(origin, source=sys.intern(origin.source))  # thousands of jobs may share a cell
         self.arguments = envelope.arguments()
         self._settings = None
+        self.definitions = definitions_in(envelope)
+        record: object = envelope.cfg.get("record")
+        self.record = record if isinstance(record, dict) else {}
         if "process" in envelope.cfg:
-            self.definitions = definitions_in(envelope)
             self.last_changes = last_changes_in(envelope)
             swept = envelope.cfg.get("grid")
             self.unswept = self.arguments.keys() - (swept if type(swept) is dict else ())
@@ -352,9 +357,13 @@ def metric_keys(jobs: Iterable[SweepJob]) -> list[str]:
 def definitions_in(envelope: wire.Envelope) -> str | None:
     """Return the definitions in the other cells that a job needs, and the versions of the user's modules.
 
-    Return None if they are unknown, because the job is not that of a ``%%lakeshore run`` cell.
+    Return None if they are unknown, because the job is not that of a magic.
     """
     try:
+        if "process" not in envelope.cfg:
+            own = envelope.cfg["origin"]["source"]
+            found = (_definitions(text) for *_, text in envelope.fn["sources"])
+            return sys.intern("\n".join(sorted(text for text in found if not _is_part(text, own))))
         cell: Any = load_small(bytes(envelope.kwargs))["cell"]
         texts = [text for file, (_, text) in cell["sources"].items() if file != cell["file"]]
         modules = cell["identity"].get("used_modules", {})
@@ -364,6 +373,10 @@ def definitions_in(envelope: wire.Envelope) -> str | None:
     except Exception:  # noqa: BLE001 - an outline, or bytes that another program wrote
         return None
     return sys.intern("\n".join(parts))
+
+
+def _is_part(text: str, cell: str) -> bool:
+    return all(line in cell for line in text.split("\n"))
 
 
 @lru_cache(maxsize=64)  # the jobs of a sweep have the same cells

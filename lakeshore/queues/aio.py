@@ -105,6 +105,7 @@ class Queue:
     cancel = _threaded(SyncQueue.cancel)
     interrupt = _threaded(SyncQueue.interrupt)
     requeue = _threaded(SyncQueue.requeue)
+    rerun = _threaded(SyncQueue.rerun)
     tag = _threaded(SyncQueue.tag)
     rename = _threaded(SyncQueue.rename)
     delete = _threaded(SyncQueue.delete)

@@ -416,6 +416,18 @@ class SyncQueue:
             raise outcome.error
         return outcome.requeued
 
+    def rerun(self, id: str) -> str:
+        """Submit a job again to its own queue, exactly as it was submitted, and return the new job's id.
+
+        Raises
+        ------
+        UnknownInvocation
+            If no job has this id.
+        LakeshoreError
+            If something that the job needs is gone, such as the record of its project.
+        """
+        return hooks.rerun(self.plane, [full_id(self.plane, id, exhaustive=True)])[0]
+
     def tag(self, id: str, *tags: str, remove: str | Iterable[str] = ()) -> list[str]:
         """Add and remove a job's tags, and return its resulting tags.
 

@@ -12,6 +12,10 @@ class Record(TypedDict):
     """The path of the manifest on the submitter's machine."""
     at: float
     """The time of the submission."""
+    packages: dict[str, str]
+    """The versions of Python and of the libraries that the job uses, also through the user's modules."""
+    generators: list[str]
+    """The modules whose random state the job gets."""
     commit: NotRequired[str]
     is_dirty: NotRequired[bool]
     """Whether tracked files differed from the commit. It is not determined in a large project."""

@@ -45,6 +45,8 @@ class CallParcel(TypedDict):
         The other arguments are in the envelope.
     id, number
         The job's id and its place in the batch. A job with another id is one of a schedule.
+    repeats : str
+        For a rerun, the id of the job whose random numbers it gets.
     modules : Packed
         The sources of the user's modules, as a `Bundle`.
     keys : str
@@ -60,6 +62,7 @@ class CallParcel(TypedDict):
     places: dict[str, str]
     id: str
     number: int
+    repeats: NotRequired[str]
     modules: NotRequired[Packed]
     environment: NotRequired[Environment]
     keys: NotRequired[str]

@@ -7,6 +7,7 @@ if TYPE_CHECKING:
     from lakeshore.calls.earlier import Earlier, after_pickles
     from lakeshore.calls.environment import file_of_variables, has_variables
     from lakeshore.calls.job import ParcelCall
+    from lakeshore.calls.rerun import rerun
     from lakeshore.calls.sending import describe, resume_option
     from lakeshore.calls.subprocesses import reduce
     from lakeshore.cell_jobs.fetch import bring_back_all
@@ -62,6 +63,7 @@ if TYPE_CHECKING:
     hooks.load_pickled = loads
     hooks.load_variables = variables
     hooks.pruning_files = pruning
+    hooks.rerun = rerun
     hooks.resuming_call = ResumingCall
     hooks.save_notebook = save_notebook
     hooks.show_queue = show_queue

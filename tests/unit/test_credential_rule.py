@@ -9,7 +9,7 @@ import os
 import pytest
 from support.credential_cases import CERTAIN, CREDENTIALS, HARMLESS, POSSIBLE, SECRET
 
-from lakeshore.base.credentials import is_certain_credential, is_possible_credential
+from lakeshore.base.credentials import is_certain_credential, is_possible_credential, redacted_lines
 from lakeshore.cell_jobs.reuse.variable_digests import digests_of
 from lakeshore.cell_jobs.sweeps import axes
 from lakeshore.cells.clients import search
@@ -105,3 +105,23 @@ def test_the_search_ends_and_runs_no_code_of_the_user():
     assert not is_possible_credential("values", values)
     object.__setattr__(values[0], "password", SECRET)
     assert is_certain_credential("values", values)
+
+
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("a.yaml", "lr: 0.1\ndb:\n  password: my swordfish phrase\n  host: here"),
+        ("a.yaml", "secrets:\n  db: swordfish\npasswords:\n- swordfish\nlr: 0.1"),
+        ("a.yaml", "- name: DB_PASSWORD\n  value: swordfish\n- lr: 0.1"),
+        ("a.yaml", "url: postgres://me:swordfish@host/db\nlr: 0.1"),
+        ("a.json", '{"lr": 0.1,\n"a": 1, "api_key": "swordfish"}'),
+        ("a.ini", "[auth]\nme = swordfish\n[train]\nlr = 0.1"),
+        ("a.xml", "<password>swordfish</password>\n<lr>0.1</lr>"),
+        ("a.sh", "export HF_TOKEN=swordfish\nlogin --password swordfish\ntrain --lr 0.1"),
+        ("a.py", "PASSWORD = 'swordfish'  # not swordfish\nAPP_KEY = 'swordfish!9'\nlr = 0.1"),
+        ("a.py", "for token in text:\n    loss = f(token) * 0.1\nA = '''\npassword: swordfish\n'''"),
+    ],
+)
+def test_the_lines_of_a_file_lose_only_their_credentials(file, text):
+    shown = "\n".join(redacted_lines(text.split("\n"), file, is_private=False))
+    assert "swordfish" not in shown and "0.1" in shown

@@ -39,7 +39,8 @@ from lakeshore.cells.request import FORMAT, HELD_FORMAT, Cell, CellSource
 from lakeshore.cells.settings import arguments, environment, of_notebook, unread
 from lakeshore.cells.shell import read_settings
 from lakeshore.errors import CaptureError
-from lakeshore.functions.uses import imports_of
+from lakeshore.functions.uses import imports_of, versions_behind
+from lakeshore.operations.records import Usage
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping import standby
 from lakeshore.shipping.module_sources import loaded_sources
@@ -105,6 +106,8 @@ class Inputs:
         The files and modules for the host of an agent, or the standby files.
     used : set of str
         The modules that the cell imports, or that the variables which it needs refer to.
+    usage : Usage
+        What the job's record needs.
     codes, reads_any
         See `Collector`.
     references : dict
@@ -124,6 +127,7 @@ class Inputs:
     private: environment.Changes
     shipment: Shipment | None
     used: set[str]
+    usage: Usage
     codes: set[CodeType]
     reads_any: bool
     references: dict[str, list[int]]
@@ -263,6 +267,10 @@ def collect(
     use.add_to(cell, editable)
     for name, (path, text) in use.plain.items() if options.pins_imports and not options.is_hosted else ():
         modules.setdefault(name, [path and path.replace(os.sep, "/"), text])
+    sources, generators = use.used | use.plain, list(identity["generators"])
+    usage = Usage(
+        sources, [*used, *imports], cell["texts"], versions_behind([*used, *generators], sources), generators
+    )
     if pending := lazy_imports.pending():
         cell["pending_imports"] = pending
     notes += unread.take_notes("notebook", "job")
@@ -279,6 +287,7 @@ def collect(
         private=private | (packer.hidden.for_private_file() if packer.hidden else {}),
         shipment=shipment,
         used=used,
+        usage=usage,
         codes=collector.codes,
         reads_any=collector.reads_any,
         references=packer.references,

@@ -179,8 +179,7 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         parts = inputs.parcel.packable()
         if user_of(plane):
             inputs.cell["has_owner"] = True
-        modules = [*inputs.used, *inputs.cell["imports"], *inputs.cell["identity"]["modules"]]
-        record = self._recording.take(id, modules, inputs.cell["texts"])
+        record = self._recording.take(id, inputs.usage)
         call = self._call(cell, inputs, parts, batch).with_cfg(record=record).with_cfg(**(cfg or {}))
         envelope = call.__envelope__(id=id, plane=plane, key=submitted.key, split=batch.split)
         # Listings show the cell instead of the source of `run_cell`.

@@ -44,7 +44,9 @@ class JobDetails:
     @cached_property
     def _origin_and_packages(self) -> tuple[Origin, str]:
         envelope: wire.Envelope | None = listed_envelope(self._plane, self._id)
-        return (Origin(), "") if envelope is None else (Origin.of(envelope), packages_text(envelope.fn))
+        if envelope is None:
+            return Origin(), ""
+        return Origin.of(envelope), packages_text(envelope.fn, envelope.cfg.get("record"))
 
     def restart(self) -> None:
         """Forget the stack of an earlier attempt."""

@@ -308,7 +308,7 @@ class View:
         self.names = [
             clip(job.title, 60) if n_named[job.title] == 1 else shorten_ids(job.id) for job in state.jobs
         ]
-        self.changes = code_changes(state.jobs)
+        self.changes = code_changes(state.jobs, with_files=True)
         self.facts = self._facts()
 
     @property

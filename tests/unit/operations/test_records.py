@@ -10,7 +10,7 @@ import pytest
 from lakeshore import Dispatch, SyncQueue, settings
 from lakeshore.errors import LakeshoreError
 from lakeshore.operations import project_files, records, space
-from lakeshore.operations.records import Recording
+from lakeshore.operations.records import Recording, Usage
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def take(plane, *texts):
     id = SyncQueue("q", dispatch=plane).submit(1)
     plane.cancel(id)
     with Recording(plane) as recording:
-        record = recording.take(id, (), texts)
+        record = recording.take(id, Usage(texts=texts))
     time.sleep(0.02)  # a tick of the file system's clock
     return id, record
 
@@ -123,7 +123,7 @@ def test_a_record_is_freed_with_the_last_job_of_any_plane(project, plane, tmp_pa
 def test_a_submission_that_is_under_way_keeps_its_record(project, plane):
     take(plane)
     with Recording(plane) as recording:
-        record = recording.take("not stored yet")
+        record = recording.take("unstored", Usage())
         space.prune(plane, 0)
         assert contents(record)["pyproject.toml"] == b"pyproject.toml"
 

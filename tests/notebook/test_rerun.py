@@ -1,0 +1,111 @@
+"""A job's record explains it, and `rerun` repeats it."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+from support.submitting import Submitter
+
+pytestmark = pytest.mark.slow
+
+MODEL = """
+import json, random
+def fit(lr):
+    import numpy
+    return lr * {factor}, json.load(open("configs/a.json"))["seed"], random.random()
+"""
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory):
+    notebook = Submitter(tmp_path_factory.mktemp("rerun"), "thread")
+    yield notebook
+    notebook.close()
+
+
+def project(factor, seed):
+    config = json.dumps({"seed": seed, "password": f"swordfish{seed}"}, indent=1)
+    return {"lab/model.py": MODEL.format(factor=factor), "configs/a.json": config}
+
+
+def shown(notebook, line):
+    return notebook.kernel.run(f"%lakeshore {line}").text
+
+
+def test_an_edit_is_explained_and_a_sweep_is_repeated(notebook):
+    numpy = pytest.importorskip("numpy")
+    notebook.enter(project(2, 0), "from lab import model; importlib.reload(model)")
+    notebook.submit("[model.fit(1), model.fit(2)]", "before", "-q --key first --name paper")
+    results = notebook.result("before")
+    notebook.write(project(31337, 7))
+    notebook.submit("model.fit(2)", "unreloaded")
+    notebook.ok("importlib.reload(model)", "old = before[1]")
+    notebook.submit("model.fit(2)", "after")
+    assert notebook.result("after")[:2] == (62674, 7)
+
+    compared = shown(notebook, "compare old after --text")
+    assert "lr * 31337" in compared and '+  "seed": 7' in compared and "swordfish" not in compared
+    assert "31337" not in shown(notebook, "compare old unreloaded --text").partition("changed from")[2]
+    details = shown(notebook, "show old")
+    assert f"numpy {numpy.__version__}" in details and "random state of" in details
+
+    notebook.ok("again = %lakeshore rerun paper --text", "one = q.rerun(again[1])")
+    assert [(each[0], each[2]) for each in notebook.result("again")] == [
+        (each[0], each[2]) for each in results
+    ]
+    assert notebook.result("one")[2] == results[1][2]
+    assert f"rerun of {notebook.kernel.value('old')}" in shown(notebook, "show one")
+
+    notebook.ok("%lakeshore fetch old --project ../copy")
+    copy = notebook.folder.parent / "copy"
+    assert (copy / "configs/a.json").read_text() == project(2, 0)["configs/a.json"]
+    assert [each.read_text() for each in copy.rglob("model.py")] == [MODEL.format(factor=2)]
+    assert "another version of configs/a.json" in shown(notebook, "fetch old --project .")
+
+
+@pytest.mark.parametrize("magic", ["submit q --cell -q --wait", "run q"])
+def test_a_cell_is_repeated_with_its_variables_and_credentials(notebook, magic):
+    notebook.enter({}, "import random\nrows = [1]\nos.environ['MY_TOKEN'] = 'a1b2c3d4e5f6'")
+    notebook.ok(
+        f"%%lakeshore {magic}\nrows.append(random.random())\nprint(rows, len(os.environ['MY_TOKEN']))",
+        "job = _lakeshore\nrows = None",
+        "again = %lakeshore rerun job --wait --text",
+    )
+    assert "] 12" in notebook.log("again") and notebook.log("again") == notebook.log("job")
+    notebook.ok("%lakeshore load again", "del os.environ['MY_TOKEN']")
+    assert str(notebook.kernel.value("rows")) in notebook.log("job")
+    assert "Set the environment variable MY_TOKEN" in shown(notebook, "rerun job")
+
+
+def test_the_command_repeats_a_job_unless_something_is_gone(notebook):
+    def command(*words):
+        env = os.environ | {"LAKESHORE_HOME": str(notebook.root / "home")}
+        words = [sys.executable, "-m", "lakeshore.cli", *words]
+        return subprocess.run(words, env=env, cwd=notebook.folder, capture_output=True, text=True)
+
+    notebook.enter(
+        {"a.yaml": "only here"},
+        "import random\nfrom lakeshore import result_of\ndef f(x): return random.random()",
+    )
+    notebook.submit("f(0)", "first")
+    value = notebook.call("f(result_of(first))")
+    id = notebook.kernel.value("job")
+    assert notebook.result(command("rerun", id).stdout.strip()) == value
+    assert command("fetch", id, "--project", "../by-command").returncode == 0
+    notebook.ok("%lakeshore delete first")
+    assert "needs the result of" in shown(notebook, "rerun job")
+    for each in (notebook.root / "home/records/files").iterdir():
+        if each.read_text() == "only here":
+            each.unlink()
+    assert "recorded with job" in shown(notebook, "rerun job")
+
+
+def test_a_changed_record_is_no_duplicate(notebook):
+    notebook.enter({"a.yaml": "1"}, "def f(): pass")
+    with notebook.busy():
+        notes = [notebook.submit("f()", flags="--text") for _ in range(2)]
+        notebook.write({"a.yaml": "2"})
+        notes.append(notebook.submit("f()", flags="--text"))
+    assert ["duplicate" in each for each in notes] == [False, True, False]
