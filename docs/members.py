@@ -36,7 +36,7 @@ INTERNAL = {
     "UDF": "by_parts thunk_options",
     "RunContext": "written check_keys",
     "SyncQueue": "taken",
-    "SshDispatch": "placement worker_note destination runs_in matching_files prepare page_link",
+    "SshDispatch": "placement worker_note destination runs_in confirm_files matching_files prepare page_link",
     "Dispatch": "is_gone checks measures compact would_take has_jobs_for route_environments active_queues "
     "ready_environments",
     "HttpDispatch": "placement has_jobs_for remote content_store native_async page_link listings "

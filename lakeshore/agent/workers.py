@@ -37,6 +37,7 @@ from lakeshore.base.retry import poll_until
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import share_machine_id, short_id
 from lakeshore.worker import launch, record, time_limit
+from lakeshore.worker.children.spawned import within_allocation
 from lakeshore.worker.cores import thread_limits
 from lakeshore.worker.record import Record
 
@@ -336,10 +337,7 @@ class Workers:
             settings.SLOTS: str(spec.n_slots),
         }
         variables = {**login, **thread_limits(spec.n_slots, login), **device, **own}
-        # Lightning takes this variable to mean that srun has started its other processes, and waits for them.
-        # srun itself also reads the number from SLURM_NPROCS, and sets both variables for its tasks.
-        variables.pop("SLURM_NTASKS", None)
-        return with_assignment(variables)
+        return with_assignment(within_allocation(variables))  # a durable kernel gets its worker's variables
 
     def interpreters(self) -> list[Path]:
         """Return the interpreters of the running workers."""

@@ -34,13 +34,15 @@ def connect(
     python: Python = None,
     cd: Cd = None,
     gpus: Gpus = None,
-    workers: Workers = 1,
-    gpus_per_worker: GpusPerWorker = 1,
+    workers: Annotated[int | None, Option(min=1, metavar="N", help=_HELP["workers"])] = None,
+    gpus_per_worker: Annotated[int | None, Option(min=1, metavar="N", help=_HELP["gpus_per_worker"])] = None,
     slurm: Slurm = None,
     allocations: Allocations = None,
     idle: Annotated[str | None, Option(metavar="DURATION", help=_HELP["idle"])] = None,
     setup: Setup = None,
     take_over: TakeOver = False,
+    forget: Annotated[bool, Option("--forget", help=_HELP["forget"])] = False,
+    yes: Annotated[bool, Option("--yes", "-y", help=_HELP["yes"])] = False,
     json: Json = False,
 ) -> None:
     """Set up another machine or a SLURM cluster to run jobs, using ssh.
@@ -61,6 +63,8 @@ def connect(
         idle=None if idle is None else read_value(parse_duration, idle, "--idle"),
         setup=setup,
         take_over=take_over,
+        forget=forget,
+        yes=yes,
     )
     plane.close()
     usage = f"to use it in this shell, run: export LAKESHORE_URL={shlex.quote(plane.url)}"

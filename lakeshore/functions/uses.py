@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from lakeshore.analysis.imports import Import, all_imports, direct_imports
 from lakeshore.analysis.modules import (
+    PACKAGE_FOLDERS,
     is_importable,
     is_installed,
     is_standard_or_ours,
@@ -146,12 +147,12 @@ def _imports_in(file: str, version: FileVersion) -> frozenset[str]:
 
 def _package(inventory: Inventory, module: str) -> Package | None:
     owner = _owner(inventory.paths, inventory.software, module)
-    return owner and Package(owner[0], owner[1], inventory.packages.get(owner[1], "0"), True)
+    return owner and Package(owner[0], owner[1], inventory.packages.get(owner[1], "0"), True, owner[2])
 
 
 @functools.lru_cache(maxsize=4096)
-def _owner(paths: tuple[str, ...], software: str, module: str) -> tuple[str, str] | None:
-    """Return a module's top level ("" in a namespace package) and the distribution that installed it."""
+def _owner(paths: tuple[str, ...], software: str, module: str) -> tuple[str, str, bool] | None:
+    """Return a module's top level ("" in a namespace package), its distribution, and `is_from_index`."""
     parts = module.split(".")
     for folder in paths:
         depth = 1
@@ -160,7 +161,10 @@ def _owner(paths: tuple[str, ...], software: str, module: str) -> tuple[str, str
         if _is_namespace(Path(folder, *parts[:depth])) and depth == 1:
             continue
         if name := _installer(folder, software, "/".join(parts[:depth])):
-            return parts[0] if depth == 1 else "", name
+            place = distributions_in(folder)[name][1]
+            is_direct = (place / "direct_url.json").exists() and "conda" not in _text(place / "INSTALLER")
+            is_in_source = place.suffix == ".egg-info" and place.parent.name not in PACKAGE_FOLDERS
+            return parts[0] if depth == 1 else "", name, not (is_direct or is_in_source)
     return None
 
 

@@ -348,7 +348,14 @@ def _plane(p: Parser) -> None:
     )
 
 
-def _connect(p: Parser, texts: Mapping[str, str] = HELP) -> None:
+def _connect(p: Parser) -> None:
+    _host_options(p, HELP)
+    p.set_defaults(workers=None, gpus_per_worker=None)  # without any option, the earlier ones apply
+    p.add_argument("--forget", action="store_true", help=HELP["forget"])
+    p.add_argument("-y", "--yes", action="store_true", help=HELP["yes"])
+
+
+def _host_options(p: Parser, texts: Mapping[str, str]) -> None:
     add = p.add_argument
     add("host", nargs="?", metavar="HOST", help=texts["host"])
     add("--queue", metavar="NAME", default="gpu", help=f"{texts['queue']} (default: gpu)")
@@ -374,7 +381,7 @@ def _kernel(p: Parser) -> None:
     texts = kernel_help.OPTIONS
     actions = p.add_subparsers(dest="action", metavar="COMMAND", parser_class=Parser)
     parsers = {name: _add_action(actions, name, what) for name, what in kernel_help.ACTIONS.items()}
-    _connect(parsers["add"], texts)
+    _host_options(parsers["add"], texts)
     parsers["add"].add_argument("--name", metavar="NAME", help=texts["name"])
     parsers["add"].add_argument("--env", action="append", metavar="NAME", help=texts["env"])
     parsers["add"].add_argument("--saves", metavar="DIR", help=texts["saves"])

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -15,6 +16,7 @@ from lakeshore.base.text import duration, plural
 from lakeshore.errors import DispatchError
 from lakeshore.planes import default
 from lakeshore.planes.contract import check_name, check_number, check_whole
+from lakeshore.planes.place import working_folder
 
 if TYPE_CHECKING:
     from lakeshore.planes.ssh.plane import SshDispatch
@@ -37,10 +39,13 @@ HELP: Final = {
     "setup": 'shell commands that prepare the environment of the workers, such as "module load cuda"',
     "take_over": "take over the stored jobs from an agent that has stopped working; that agent may be on "
     "this host, or on another host with the same home directory",
+    "forget": "forget the options and the consent that earlier connections to this host have given",
+    "yes": "do not ask before copying gigabytes of packages or files to this host, now or later",
     "stop": "also stop the agent, its workers and its allocations; running jobs return to their queues",
     "remove": "like --stop, but also delete what was installed on the host; stored jobs are kept",
 }
 """The help for each option of the commands and the magics."""
+_REMEMBERED: Final = ("python", "cd", "gpus", "workers", "gpus_per_worker", "setup")
 
 
 class Connection(NamedTuple):
@@ -57,20 +62,22 @@ def connect(
     python: str | None = None,
     cd: str | None = None,
     gpus: str | Iterable[int | str] | None = None,
-    workers: int = 1,
-    gpus_per_worker: int = 1,
+    workers: int | None = None,
+    gpus_per_worker: int | None = None,
     slurm: str | None = None,
     allocations: int | None = None,
     idle: float | None = None,
     setup: str | None = None,
     take_over: bool = False,
+    forget: bool = False,
+    yes: bool = False,
 ) -> SshDispatch:
     """Run jobs on another machine or a SLURM cluster, which only needs to accept ssh logins.
 
     This copies the Python environment to the host, starts an agent there that stores the jobs and starts
     workers, and makes the host the default plane of this process. Jobs keep running when this process exits.
     Calling it again is fast. It picks up changes to the host's login environment, and restarts or upgrades
-    the agent if necessary.
+    the agent if necessary. Without options, it uses those of the last connection to the same host.
 
     Parameters
     ----------
@@ -86,9 +93,9 @@ def connect(
         The directory on the host in which jobs run, for data that is already there.
     gpus : str or iterable, optional
         The GPUs to use, such as ``"0,1"`` or ``[0, 1]``. The default is all of them.
-    workers : int
+    workers : int, optional
         The number of workers for each GPU, or in total on a host without GPUs. The default is 1.
-    gpus_per_worker : int
+    gpus_per_worker : int, optional
         The number of GPUs that each worker sees, default 1.
     slurm : str, optional
         Options for sbatch, such as ``"--gres=gpu:1 --time=8:00:00"``. The agent requests allocations with
@@ -103,6 +110,10 @@ def connect(
     take_over : bool
         Take the store from an agent that does not respond, or that ran on another machine with the same home
         directory. Use it only if that agent has stopped working.
+    forget : bool
+        Forget the options and the consent of earlier connections to this host.
+    yes : bool
+        Do not ask before copying gigabytes of packages or files to this host, now or later.
 
     Returns
     -------
@@ -114,6 +125,8 @@ def connect(
     PlaneUnavailable
         If ssh or the agent fails. After any error, the default plane is unusable until `connect` succeeds or
         `disconnect` is called, so that no job runs on this machine by accident.
+    DispatchError
+        If the host would get gigabytes of packages, and the user does not agree or cannot be asked.
     NotSupported
         If Python or a package that lakeshore needs is not available for the host, or if this machine runs
         Windows. Use WSL there.
@@ -139,13 +152,46 @@ def block_local_plane() -> None:
     )
 
 
-def open_connection(host: str | None, **options: Any) -> Connection:
+def open_connection(host: str | None, *, forget: bool, yes: bool, **options: Any) -> Connection:
     """Connect as `connect` does, and also describe the connection. The options are those of `set_up_host`."""
     block_local_plane()
     posix.require("connect", "Install lakeshore and Jupyter there, and connect again.")
-    connection = set_up_host(host, **options)
+    from lakeshore.planes.ssh import remembered
+    from lakeshore.planes.ssh.address import LOCAL, SshAddress
+    from lakeshore.planes.ssh.command import Ssh
+
+    address = SshAddress.read(LOCAL if host is None else host)
+    if forget:
+        remembered.save(address.name)
+    if yes:
+        remembered.save(address.name, yes=True)
+    options["cd"] = address.directory if options["cd"] is None else options["cd"]
+    is_plain = all(options[name] is None for name in (*_REMEMBERED, "slurm"))
+    if is_plain and host is not None:
+        options |= _recalled(remembered.read(address.name), Ssh(address).report)
+    if isinstance(options["gpus"], Iterable) and not isinstance(options["gpus"], str):
+        options["gpus"] = ",".join(map(str, options["gpus"]))
+    defaults = {name: 1 for name in ("workers", "gpus_per_worker") if options[name] is None}
+    connection = set_up_host(host, **options | defaults)
+    if not is_plain:  # the cluster itself keeps each queue's --slurm, with its --setup
+        given = {name: options[name] for name in _REMEMBERED if name != "setup" or options["slurm"] is None}
+        remembered.save(address.name, options=given, folder=working_folder())
     default.set_default_plane(connection.plane)
     return connection
+
+
+def _recalled(known: dict[str, Any], report: Callable[[str], None]) -> dict[str, Any]:
+    """Return the options of the last connection, and name them. Its --cd is only for the same project."""
+    options = {name: value for name, value in known.get("options", {}).items() if value is not None}
+    if known.get("folder") != working_folder():
+        options.pop("cd", None)
+    flags = (
+        "--setup …" if name == "setup" else f"--{name.replace('_', '-')} {shlex.quote(str(value))}"
+        for name, value in options.items()
+    )
+    if options:
+        report(f"using the last connection's {' '.join(flags)}. To reset the options, add --forget")
+    return options
 
 
 def set_up_host(
@@ -154,7 +200,7 @@ def set_up_host(
     queue: str,
     python: str | None,
     cd: str | None,
-    gpus: str | Iterable[int | str] | None,
+    gpus: str | None,
     workers: int,
     gpus_per_worker: int,
     slurm: str | None,
@@ -190,11 +236,11 @@ def set_up_host(
             cd = str(Path(cd or address.directory or ".").expanduser().absolute())
         if cd is not None:
             address = address.within(str(cd))
-        if isinstance(gpus, int):
+        if not isinstance(gpus, str | None):
             raise ValueError(f"gpus: expected GPU numbers such as '0,1' or [0, 1], got {gpus!r}.")
         choices = Choices(
             python=None if python is None else str(python),
-            gpus=gpus if gpus is None or isinstance(gpus, str) else ",".join(map(str, gpus)),
+            gpus=gpus,
             workers=check_whole(workers, "workers", 1),
             gpus_per_worker=check_whole(gpus_per_worker, "gpus_per_worker", 1),
             setup=setup if setup and options is None else "",

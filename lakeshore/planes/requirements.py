@@ -27,12 +27,15 @@ class Package(NamedTuple):
         The submitter's distribution. Both are "" if the submitter does not have the module.
     is_pinned : bool
         Whether the version matters. It does not for a value in lakeshore's own format, such as an array.
+    is_from_index : bool
+        Otherwise, a package of the same name on an index may be a stranger's.
     """
 
     module: str
     name: str
     version: str
     is_pinned: bool
+    is_from_index: bool = True
 
 
 class Difference(NamedTuple):
@@ -41,6 +44,7 @@ class Difference(NamedTuple):
     name: str
     wanted: str
     found: str | None
+    is_from_index: bool = True
 
     def __str__(self) -> str:
         if self.found is None:
@@ -62,7 +66,7 @@ class Requirements(NamedTuple):
         runtime, uses = fn.get("runtime"), fn.get("uses")
         python = runtime.get("python") if type(runtime) is dict else ""
         packages = [
-            Package(entry[0], entry[1], entry[2], bool(entry[3]))
+            Package(entry[0], entry[1], entry[2], *map(bool, entry[3:5]))
             for entry in (uses if type(uses) is list else ())
             if type(entry) is list and len(entry) >= 4 and all(map(is_plain_text, entry[:3]))
         ]
@@ -100,13 +104,13 @@ class Requirements(NamedTuple):
         differences = []
         if self.lacks_python(inventory):
             differences.append(Difference(PYTHON, minor(self.python), minor(inventory.python)))
-        for module, name, version, is_pinned in self.packages:
+        for module, name, version, is_pinned, is_from_index in self.packages:
             wanted, found = version.partition("+")[0], inventory.packages.get(name or canonical(module))
             if found is None:
                 if module not in inventory.modules:  # another distribution may provide the module
-                    differences.append(Difference(name or module, wanted, None))
+                    differences.append(Difference(name or module, wanted, None, is_from_index))
             elif is_pinned and not _is_compatible(name, wanted, found.partition("+")[0]):
-                differences.append(Difference(name, wanted, found))
+                differences.append(Difference(name, wanted, found, is_from_index))
         return differences
 
 
@@ -122,12 +126,15 @@ def listed(differences: Sequence[Difference]) -> str:
     return " and ".join(filter(None, [", ".join(texts[:-1]), texts[-1]]))
 
 
-def worker_advice(differences: Sequence[Difference]) -> str:
+def worker_advice(differences: Sequence[Difference], place: str = "the worker's environment") -> str:
     """Return how to remove differences from a worker that the user started."""
     steps = [f"start a worker with Python {each.wanted}" for each in differences if each.name == PYTHON]
     packages = [each for each in differences if each.name != PYTHON]
     steps += [f"install the package that provides {each.name!r}" for each in packages if not each.wanted]
-    if pins := [f"{each.name}=={each.wanted}" for each in packages if each.wanted]:
+    steps += [
+        f"install {each.name} from its source in {place}" for each in packages if not each.is_from_index
+    ]
+    if pins := [f"{each.name}=={each.wanted}" for each in packages if each.wanted and each.is_from_index]:
         restart = ", then restart the worker" if any(each.found for each in packages) else ""
-        steps.append(f"run `pip install {shlex.join(pins)}` in the worker's environment{restart}")
+        steps.append(f"run `pip install {shlex.join(pins)}` in {place}{restart}")
     return f"To fix this, {', and '.join(steps)}"

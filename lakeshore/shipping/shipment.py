@@ -376,6 +376,9 @@ class Shipment:
             if self._is_in_place:  # the job uses the files where they are
                 manifest = Manifest(modules=manifest.modules)
             on_host = self._on_host(manifest)
+            if self._host is not None:
+                sent = (file for name, file in manifest.files.items() if name not in on_host)
+                self._host.confirm_files(sum(size_of(file.content) for file in sent))
             self._upload = Upload(manifest, self._files, on_host)
             if self._is_uploaded:
                 contents = {name: each for name, each in self._contents().items() if name not in on_host}

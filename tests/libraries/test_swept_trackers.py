@@ -40,7 +40,8 @@ for logger in (None, lightning.pytorch.loggers.CSVLogger('csv')):
 @pytest.fixture(scope="module")
 def kernel(tmp_path_factory):
     with project(tmp_path_factory.mktemp("trackers")) as start:
-        yield start(MLFLOW_DISABLE_TELEMETRY="true", MLFLOW_ALLOW_FILE_STORE="true")
+        allocation = {"SLURM_JOB_ID": "77", "SLURM_JOB_NAME": "train", "SLURM_NTASKS": "1"}
+        yield start(MLFLOW_DISABLE_TELEMETRY="true", MLFLOW_ALLOW_FILE_STORE="true", **allocation)
 
 
 def sweep(kernel, folder, before, cell):

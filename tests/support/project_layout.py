@@ -46,7 +46,8 @@ def create(root):
 def check(kernel, folder, flags=""):
     """Run a job of each kind from a directory."""
     kernel.ok(f"import os; os.chdir({str(folder)!r})", CELL)
-    kernel.ok("%%lakeshore submit gpu -q --retries 0\njob = everywhere()")
+    seen = kernel.run("%%lakeshore submit gpu -q --retries 0\njob = everywhere()")
+    assert seen.status == "ok" and "install" not in seen.text, seen.text
     assert kernel.literal("%lakeshore result job --timeout 200") == RESULT
     for _ in range(2):  # the second cell finds the package imported
         assert kernel.literal(f"%%lakeshore run gpu {flags}\neverywhere()") == RESULT

@@ -29,7 +29,9 @@ from lakeshore.worker.patches.gpus import as_requested
 Changes = dict[str, str | None]
 """Values by name; None for a variable that was removed."""
 
-_OF_THE_PROCESS: Final = re.compile(r"LAKESHORE_(?!NO_INTERNALS$)|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MPLBACKEND$")
+_OF_THE_PROCESS: Final = re.compile(
+    r"LAKESHORE_(?!NO_INTERNALS$)|JPY_|PYDEVD_|_$|(?:OLD)?PWD$|MPLBACKEND$|SLURM_(?:JOB_NAME|NTASKS)$"
+)
 """Variables that are specific to one process or its plane, and are not passed to the job."""
 OF_VARIABLE: Final = "_OF_VARIABLE"
 """In a job's credentials file, the suffix of a key that a plain variable needs, such as a dict of headers."""

@@ -8,10 +8,12 @@ import platform
 import shlex
 import tarfile
 from collections.abc import Callable
+from pathlib import Path
 from typing import IO, Final
 
 from lakeshore.errors import NotSupported
 from lakeshore.planes.content.progress import Bar
+from lakeshore.planes.ssh import remembered
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.planes.ssh.packages import Files
 
@@ -131,10 +133,16 @@ class Host:
             script = f"export LD_LIBRARY_PATH={shlex.quote(self.libraries)}\n{script}"
         if files is None:
             return self._ssh.run(_STEP + script, on_line=on_line)
+        self.confirm(sum(map(_size_of, files.values())))
         unpack = 'tar -xzof - -C "$work"\n'
         return self._ssh.run(
             _STEP + unpack + script, send=lambda pipe: _pack(files, pipe, label), on_line=on_line
         )
+
+    def confirm(self, n_bytes: int) -> None:
+        """Ask the user before the host gets gigabytes of packages."""
+        instead = "select an existing environment on the host with --python PATH"
+        remembered.confirm(self._ssh.address, "packages", n_bytes, instead)
 
     def ask_nvidia_smi(self, field: str) -> str:
         """Return the lowest value of a field among the GPUs, such as ``compute_cap``, or an empty string."""
@@ -151,11 +159,13 @@ def quote_path(path: str) -> str:
     return f'"$HOME"{shlex.quote(path[1:])}' if path == "~" or path.startswith("~/") else shlex.quote(path)
 
 
+def _size_of(file: Path | bytes) -> int:
+    return len(file) if isinstance(file, bytes) else file.stat().st_size
+
+
 def _pack(files: Files, pipe: IO[bytes], label: str) -> None:
     """Write files as a compressed tar archive. Links are replaced by the files that they point to."""
-    sizes = {
-        name: len(file) if isinstance(file, bytes) else file.stat().st_size for name, file in files.items()
-    }
+    sizes = {name: _size_of(file) for name, file in files.items()}
     with (
         Bar("sending", sum(sizes.values()) or 1) as bar,
         gzip.GzipFile(filename="", mode="wb", compresslevel=1, fileobj=pipe) as compressed,

@@ -80,6 +80,9 @@ def install(
             {"record.json": b'{"notes": [], "unavailable": []}'},
         )
     elif not host.has(packages):
+        if python is None:
+            listed = (each.distribution.files or () for each in environment.packages.values())
+            host.confirm(sum(file.size or 0 for files in listed for file in files))
         tools.send_uv(host, report)
         interpreter = existing or Interpreter(tools.matching_python(host, report), PYTHON.removesuffix("t"))
         _Packages(host, environment, interpreter, report, only_own=python is not None).install(packages)

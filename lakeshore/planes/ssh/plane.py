@@ -14,6 +14,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from lakeshore.analysis.modules import find_own
 from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import Inventory, current_inventory
@@ -21,8 +22,8 @@ from lakeshore.planes.hosted import Destination, WorkerNote
 from lakeshore.planes.http import HttpDispatch
 from lakeshore.planes.http.access import Address, Secret
 from lakeshore.planes.place import environment_id, short_id
-from lakeshore.planes.requirements import PYTHON, Difference, Requirements, listed
-from lakeshore.planes.ssh import protocol
+from lakeshore.planes.requirements import PYTHON, Difference, Requirements, listed, worker_advice
+from lakeshore.planes.ssh import protocol, remembered
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.planes.ssh.command import Ssh, SshFailed
 from lakeshore.planes.ssh.link import Link, agent_script
@@ -157,7 +158,9 @@ class SshDispatch(HttpDispatch):
         if own is None:
             return None
         inventory = Inventory.from_data(own.inventory)
-        inventory = replace(inventory, modules=inventory.modules | self._known.modules)
+        roots = self._known.environment.editable_roots() if self._known.environment else []
+        sent = {root.stem for root in roots if find_own(root.stem)}  # each job brings them
+        inventory = replace(inventory, modules=inventory.modules | self._known.modules | sent)
         return Destination(self.host, inventory, functools.partial(_advice, own))
 
     def runs_in(self, folder: Path) -> bool:
@@ -176,6 +179,11 @@ class SshDispatch(HttpDispatch):
         lines = self._ssh.run(script, send=lambda file: file.write(json.dumps(request).encode()))
         names = list(versions)
         return {names[int(line)] for line in lines if line.isdigit()}
+
+    def confirm_files(self, n_bytes: int) -> None:
+        """Ask the user before a job takes gigabytes of files to the host."""
+        instead = "exclude files in .lakeshoreinclude, or use the host's own copy with `connect --cd`"
+        remembered.confirm(self._ssh.address, "the job's files", n_bytes, instead)
 
     def prepare(self) -> None:
         """Update the host's copy of this Python environment if a package has changed.
@@ -395,11 +403,8 @@ def _advice(own: Registration, differences: Sequence[Difference]) -> str:
         )
     if any(each.name == PYTHON for each in differences):
         return "To fix this, connect without --python, so that lakeshore copies this environment to the host"
-    pins = [f"{each.name}=={each.wanted}" if each.wanted else each.name for each in differences]
-    return (
-        f"To fix this, run `pip install {shlex.join(pins)}` in the environment {own.choices.python} on the "
-        "host, and connect again"
-    )
+    place = f"the environment {own.choices.python} on the host"
+    return f"{worker_advice(differences, place)}, and connect again"
 
 
 @functools.cache

@@ -89,10 +89,12 @@ class Prompts:
                 sys.stderr.write(f"{prompt}\n")
                 return
             is_secret = kind != "confirm" and "(yes/no" not in prompt
-            ask = asker.get() or _ask_here
             with contextlib.suppress(EOFError, BrokenPipeError):  # ssh reports the failed login
                 helper.sendall(os.fsencode(f"{ask(prompt, is_secret)}\n"))
 
 
-def _ask_here(prompt: str, is_secret: bool) -> str:
+def ask(prompt: str, is_secret: bool) -> str:
+    """Return the user's answer, if `can_ask`."""
+    if (elsewhere := asker.get()) is not None:
+        return elsewhere(prompt, is_secret)
     return getpass.getpass(prompt) if is_secret else input(prompt)

@@ -53,8 +53,20 @@ def _spawn(
         stderr=subprocess.PIPE,
         pass_fds=descriptors,
         process_group=0,
-        env=environment | {"PATH": with_own_programs(environment.get("PATH"))},
+        env=within_allocation(environment) | {"PATH": with_own_programs(environment.get("PATH"))},
     )
+
+
+def within_allocation(variables: dict[str, str]) -> dict[str, str]:
+    """Return an environment in which Lightning does not take a job for a whole SLURM allocation.
+
+    It would name the logs after the allocation, and wait for tasks. See `SLURMEnvironment.detect`.
+    """
+    has_tasks = "SLURM_NTASKS_PER_NODE" in variables and variables.get("SLURM_NTASKS", "1") != "1"
+    if has_tasks and "SLURM_STEP_ID" not in variables:
+        # They are for the job's own srun, which would pass the name on. It also reads SLURM_NPROCS.
+        return {name: value for name, value in variables.items() if name != "SLURM_NTASKS"}
+    return variables | {"SLURM_JOB_NAME": "interactive"} if "SLURM_JOB_ID" in variables else variables
 
 
 class Spawned:

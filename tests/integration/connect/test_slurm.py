@@ -115,6 +115,7 @@ def test_a_new_login_gets_a_new_allocation_whose_tasks_only_srun_starts(lab, que
     first, gpus, tasks = shell("echo $SLURM_JOB_ID $CUDA_VISIBLE_DEVICES ${SLURM_NTASKS-unset}")
     assert (gpus, tasks) == ("0,1", "unset")
     assert sorted(shell("srun sh -c 'echo $SLURM_PROCID/$SLURM_NTASKS'")) == ["0/2", "1/2"]
+    assert shell("srun sh -c 'echo $SLURM_JOB_NAME'") == ["lakeshore-tasks"] * 2  # Lightning joins them
     q = queue(options, name="tasks", gpus_per_worker=2, host="login2")
     assert shell("echo $SLURM_JOB_ID") == [first]
     (lab.home / ".bashrc").write_text("export HUB_TOKEN=abc\n")

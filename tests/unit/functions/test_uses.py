@@ -12,7 +12,7 @@ from lakeshore import thunk
 from lakeshore.errors import NotImportable
 from lakeshore.functions import transport, uses
 from lakeshore.inventory import Inventory, current_inventory
-from lakeshore.planes.requirements import Difference, Package, Requirements
+from lakeshore.planes.requirements import Difference, Package, Requirements, worker_advice
 
 
 def used(call):
@@ -105,3 +105,14 @@ def test_a_pickle_from_another_version_names_that_version():
     fn = {**fn, "blob": blob, "hash": digest, "uses": [["numpy", "numpy", "9.0.0", True]]}
     with pytest.raises(NotImportable, match=r"numpy==9\.0\.0"):
         transport.resolve(fn, registry=None, allow_pickled=True, runtime_policy="minor", trusted=True)
+
+
+@pytest.mark.parametrize("metadata", ["mine-1.dist-info/direct_url.json", "mine.egg-info/PKG-INFO"])
+def test_no_advice_takes_a_package_from_an_index_that_is_not_from_there(tmp_path, monkeypatch, metadata):
+    (tmp_path / metadata).parent.mkdir()
+    (tmp_path / metadata).write_text("{}")
+    monkeypatch.syspath_prepend(tmp_path)
+    needed = Requirements.of({"uses": uses.packages_of(["mine", "numpy"])})
+    advice = worker_advice(needed.unmet(Inventory("3.11", "linux")))
+    assert "install mine from its source" in advice
+    assert "`pip install numpy==" in advice and "mine==" not in advice
