@@ -136,7 +136,10 @@ def _with_later(call: Thunk, batch: dict[Any, Any]) -> list[Thunk]:
         for each in batch.get(CALLS, ()):
             batch[_Calls][kind_of(each)].append(each)
     calls: list[Thunk] = batch[_Calls].pop(kind_of(call), [])
-    return calls[calls.index(call) :] if call in calls else [call]
+    if call not in calls:
+        return [call]
+    # The calls that `--failed` leaves out still decide the places of the others, and what is shared.
+    return calls if is_submitted_call(call.cfg) else calls[calls.index(call) :]
 
 
 def _on_wire(calls: Sequence[Thunk], reference: object, plane: Plane | None) -> dict[Thunk, Arguments]:

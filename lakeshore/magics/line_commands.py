@@ -305,7 +305,8 @@ class LineCommands:
                     raise UsageError(f"{id} {outcome.reason}")
                 rows.append({"id": id, "requeued": outcome.requeued, "state": _state(plane, id)})
         if any(row["requeued"] for row in rows):
-            say([f"{_AS_SUBMITTED}. If you have changed the code since, run the job's cell again instead"])
+            failed = ". For a sweep of submit, add --failed" if len(rows) > 1 else ""
+            say([f"{_AS_SUBMITTED}. If you have changed the code since, run the cell again instead{failed}"])
         return Table(rows, ("id", "requeued", "state"), empty="nothing to requeue")
 
     def _rerun(self, options: argparse.Namespace, names: dict[str, Any]) -> Any:

@@ -9,7 +9,7 @@ from lakeshore.base.text import age, one_line
 from lakeshore.errors import UnknownInvocation
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.tables import say
-from lakeshore.operations.find import recent_sweeps, stored_members
+from lakeshore.operations.find import completed, recent_sweeps, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.senders import is_generated
@@ -48,7 +48,7 @@ def resolve(
     stored = stored_members(plane, members, row["queue"])
     if not stored:
         raise UnknownInvocation(f"the jobs of sweep {ref!r} no longer exist. See %lakeshore ls")
-    size = members.size + len(members.reused)
+    size = members.size + len(completed(plane, members).reused)
     note = f"{ref!r} is a sweep of {size} jobs"
     if members.name not in ("", ref):
         note += f" of {one_line(members.name, 60)}"

@@ -13,7 +13,7 @@ from typing import Any, Final
 from lakeshore import wire
 from lakeshore.base.text import nearest
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
-from lakeshore.operations.members import Members
+from lakeshore.operations.members import MOST_WITH_REUSED, Members
 from lakeshore.operations.ownership import own_jobs, selected_owner, typed_key
 from lakeshore.operations.senders import is_generated
 from lakeshore.operations.status import changed_rows
@@ -142,10 +142,16 @@ def _named(plane: Plane, name: str, rows: list[JobRow]) -> list[str]:
         return []
 
 
+def completed(plane: Plane, members: Members) -> Members:
+    """Return a sweep with its reused jobs, which only its first job may list."""
+    is_complete = members.reused or members.size <= MOST_WITH_REUSED
+    return members if is_complete else Members.of(listed_envelope(plane, members.first)) or members
+
+
 def stored_members(plane: Plane, members: Members, queue: str) -> list[str]:
-    """Return the ids of a sweep's jobs that still exist, in submission order."""
+    """Return the ids of a sweep's jobs that still exist, in the order of its calls."""
     if not members.key:
-        return [id for id in (*members.reused, *members.ids()) if plane.get(id) is not None]
+        return [id for id in completed(plane, members).with_reused() if id and plane.get(id) is not None]
     found: dict[str | None, str] = {}
     keys = members.keys()
     wanted = set(keys)
@@ -157,12 +163,14 @@ def stored_members(plane: Plane, members: Members, queue: str) -> list[str]:
     return [found[key] for key in keys if key in found]
 
 
-def recent_sweeps(plane: Plane) -> Iterator[tuple[JobRow, wire.Envelope, Members]]:
+def recent_sweeps(
+    plane: Plane, most: int = RECENT_SUBMITS
+) -> Iterator[tuple[JobRow, wire.Envelope, Members]]:
     """Yield the sweeps among the newest submits, newest first, each with the row and envelope of one job."""
     seen: set[str] = set()
     unseen = (row for row in rows_of(plane, **own_jobs(plane)) if row["id"] not in seen)
     with contextlib.suppress(NotSupported):  # a legacy control plane cannot list jobs
-        for row in islice(unseen, RECENT_SUBMITS):
+        for row in islice(unseen, most):
             envelope = listed_envelope(plane, row["id"])
             if envelope is not None and (members := Members.of(envelope)) is not None:
                 seen.update(members.ids())

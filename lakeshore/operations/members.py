@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lakeshore import wire
 from lakeshore.ids import ids_from, new_id
 
 _MOST_JOBS: Final = 10_000_000
+MOST_WITH_REUSED: Final = 100
+"""Of more new jobs, only the first lists the reused ones, or the space would grow with their product."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +35,9 @@ class Members:
     variables : list of str
         The notebook variables that the ids were assigned to.
     reused : list of str
-        The earlier jobs that a repeated sweep of a cell has used instead of new ones. `size` excludes them.
+        The earlier jobs that a repeated sweep has used instead of new ones. `size` excludes them.
+    places : list of int
+        The place of each of those among all jobs of the sweep. By default, they come first.
     """
 
     first: str
@@ -42,6 +46,7 @@ class Members:
     key: str
     variables: list[str]
     reused: list[str] = field(default_factory=list)
+    places: list[int] = field(default_factory=list)
 
     @classmethod
     def new(
@@ -60,15 +65,23 @@ class Members:
                 with contextlib.suppress(ValueError):
                     if 0 < n <= _MOST_JOBS and ids_from(first, 1):
                         reused = entry["reused"] if type(entry.get("reused")) is list else []
-                        return cls(first, n, name, key, v, [id for id in reused if type(id) is str])
+                        places = entry["places"] if type(entry.get("places")) is list else []
+                        reused = [id for id in reused if type(id) is str]
+                        return cls(first, n, name, key, v, reused, [at for at in places if type(at) is int])
         return None
 
-    def cfg(self) -> dict[str, Any]:
-        """Return the ``sweep`` entry for an envelope's `cfg`."""
-        entry = asdict(self)
-        if not self.reused:
-            del entry["reused"]
-        return entry
+    def cfg(self, number: int = 0) -> dict[str, Any]:
+        """Return the ``sweep`` entry for the `cfg` of one of the new jobs."""
+        entry = {"first": self.first, "size": self.size, "name": self.name, "key": self.key}
+        if self.reused and (number == 0 or self.size <= MOST_WITH_REUSED):
+            entry |= {"reused": self.reused, "places": self.places}
+        return entry | {"variables": self.variables}
+
+    def with_reused(self) -> list[str]:
+        """Return the ids of the whole sweep, in the order of its calls."""
+        places = dict(zip(self.places, self.reused, strict=False))
+        others = iter([*self.reused[len(self.places) :], *self.ids()])
+        return [places.get(n) or next(others, "") for n in range(self.size + len(self.reused))]
 
     def ids(self) -> list[str]:
         """Return the ids to submit the jobs with."""

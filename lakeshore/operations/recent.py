@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore import wire
 from lakeshore.metrics.numbers import Metric, Progress
-from lakeshore.operations.find import MAX_ROWS, stored_members
+from lakeshore.operations.find import MAX_ROWS, completed, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.ownership import own_jobs
 from lakeshore.operations.status import changed_rows
@@ -170,8 +170,8 @@ class RecentJobs:
             if members is not None and members.key and len(found) < SHOWN:
                 ids = stored_members(self._plane, members, row["queue"])
             placed.update(ids)
-            if members is not None:  # these jobs also keep the row of their own submission
-                ids = [*members.reused, *ids]
+            if members is not None and not members.key and len(found) < SHOWN:
+                ids = completed(self._plane, members).with_reused()  # those keep their own row too
             if len(found) < SHOWN:
                 found.setdefault(submission.key, _Found(submission, ids, row["submitted_at"]))
             if len(own) == SHOWN:

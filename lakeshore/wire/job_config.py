@@ -83,6 +83,8 @@ class JobConfig(TypedDict, total=False):
     # ``%%lakeshore submit``
     env: list[str]
     """The names that ``--env`` was given."""
+    call: str
+    """Identifies a call of a sweep apart from its code. See `lakeshore.notebook.submit.failed`."""
     fingerprint: str
     """The digest by which a repeated submission is recognized."""
     keep: dict[str, Any]

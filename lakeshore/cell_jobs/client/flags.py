@@ -74,6 +74,11 @@ def add_run(p: Parser) -> None:
     p.refuse("--repeat-effects", "A sweep repeats no earlier statement, so move those into its cell")
     p.refuse("--detach", "To go on working while the cell runs, use --background")
     p.refuse("--wait", "The cell waits for its job, unless you add --background")
+    p.refuse(
+        "--failed",
+        "To finish a --grid with the same code, add --attach. With corrected code, give --grid only the "
+        "failed values, or put the code into a function and use %%lakeshore submit --failed",
+    )
     p.refuse("--gpu", GPU_ADVICE)
     p.refuse("--ranks", "To run a function on several ranks, use %%lakeshore submit --ranks N")
     add_waiting(p)

@@ -35,7 +35,7 @@ from lakeshore.functions.source import show_texts
 from lakeshore.functions.thunk import TRIAL, Thunk, thunk
 from lakeshore.notebook import job_refs, windows
 from lakeshore.notebook.origin import origin
-from lakeshore.notebook.submit import hints, planner, source
+from lakeshore.notebook.submit import failed, hints, planner, source
 from lakeshore.notebook.submit.assigning import assign_ids, variables_of
 from lakeshore.notebook.submit.duplicates import duplicate_note
 from lakeshore.notebook.submit.following import existing_key_note, follow
@@ -56,12 +56,14 @@ from lakeshore.queues.sync import SyncQueue
 from lakeshore.shipping import standby
 from lakeshore.wire.content import Split
 from lakeshore.wire.job_config import JobConfig
+from lakeshore.wire.origin import Origin
 from lakeshore.wire.parcel_calls import CALLS
 from lakeshore.wire.ranks import check_ranks
 
 INTERRUPT_SECONDS = 0.2
 """Maximum time until Ctrl-C reaches code that is awaiting."""
 _ULID = re.compile("[0-9A-Z]{26}")
+_NO_SWEEP = "--failed finishes a sweep, which is a list or dict of calls, or a --grid. Remove --failed"
 
 
 @dataclass(slots=True)
@@ -160,6 +162,8 @@ def submit(
 
 def _check_whole_cell(options: argparse.Namespace) -> None:
     """Reject the flags that only a call can have."""
+    if options.failed:
+        raise UsageError(_NO_SWEEP)
     for flag in ("cron", "ranks"):
         if getattr(options, flag) is not None:
             raise UsageError(
@@ -245,6 +249,8 @@ def _check(shell: Any, options: argparse.Namespace, plane: Plane) -> None:
         raise UsageError("-r/--result requires -w/--wait. To get the result later, use %lakeshore result REF")
     if options.fn and options.cell:
         raise UsageError("--fn submits one function and --cell submits the whole cell. Use only one of them")
+    if options.failed and options.key:
+        raise UsageError("--key keeps the failed jobs, and --failed replaces them. Remove --key")
     if options.ranks is not None:
         check_ranks(options.ranks, "--ranks")
         if windows.needs_thread(plane):
@@ -278,10 +284,17 @@ def _submit_calls(
 ) -> None:
     """Submit the calls, show their jobs, and wait for them if `--wait` was given."""
     __tracebackhide__ = True
+    calls[0].cfg["origin"]["variables"] = " ".join(
+        variables_of(plan, options)
+    )  # all calls share their origin
+    if options.failed and isinstance(shape, Call):
+        raise UsageError(_NO_SWEEP)
+    previous = _identify(shell, plan, calls, options, plane) if options.failed or len(calls) > 1 else None
+    new = [call for call in calls if not call.id]
     with _warnings_as_lines(), _with_advice_on_size(), contextlib.ExitStack() as stack:
         batch = stack.enter_context(Batch(plane, {}, max_size=options.max_size))
         if options.dry_run:
-            _show_dry_run(plan, calls, options, plane)
+            _show_dry_run(plan, new, options, plane)
             return
         if options.cron is not None:
             if options.max_size is not None:
@@ -290,20 +303,25 @@ def _submit_calls(
                 batch.check_size(len(envelope.to_bytes()))
             _schedule(plan, calls, options, plane)
             return
-        items = _submissions(plan, calls, options, batch, stack.enter_context(Recording(plane)))
+        items = (
+            _submissions(plan, calls, options, batch, stack.enter_context(Recording(plane))) if new else []
+        )
         batch.compare(options.queue)
         repeats = None
-        if not (options.key or options.quiet):
+        if not (options.key or options.quiet or options.failed):
             repeats = duplicate_note(plane, options.queue, [item.envelope for item in items])
         has_page = False
-        if options.notify and not options.quiet:
+        if options.notify and new and not options.quiet:
             from lakeshore.notebook.panels.surface import shows_notices  # imported lazily, see `_show`
 
             has_page = shows_notices(text=options.text)
-        ids = submit_with_notice(plane, options.queue, items, options.notify, has_page=has_page)
-        for call, id in zip(calls, ids, strict=True):
+        stored = submit_with_notice(plane, options.queue, items, options.notify, has_page=has_page)
+        for call, id in zip(new, stored, strict=True):
             call.id = id
+        ids = [call.id for call in calls]
         shape = job_refs.map_shape(shape, lambda call: call.id)
+    if previous is not None and not options.quiet:
+        say(previous.notes(len(calls)))
     if repeats is not None:
         say([repeats])
     if capabilities(plane).path is not None:  # other workers are probably on other machines
@@ -311,9 +329,27 @@ def _submit_calls(
     assign_ids(shell.user_ns, plan, options, shape)
     if options.starts_worker:
         windows.ensure_worker(plane, options.queue)
+    by_id = dict(zip(stored, items, strict=True))
     follow(
-        shell, plane, shape, ids, options, lambda: _show(plan, calls[0], items, ids, options, plane, has_page)
+        shell, plane, shape, ids, options, lambda: _show(plan, calls[0], by_id, ids, options, plane, has_page)
     )
+
+
+def _identify(
+    shell: Any, plan: planner.Plan, calls: list[Call], options: argparse.Namespace, plane: Plane
+) -> failed.Previous | None:
+    """Let a later `--failed` recognize the calls of a sweep. With that flag, give them the kept jobs' ids."""
+    keys = failed.keys_of([_plain_thunk(call, plan) for call in calls], shell.user_ns)
+    for call, key in zip(calls, keys, strict=True):
+        call.cfg["call"] = key
+    if not options.failed:
+        return None
+    place = Origin.of_table(calls[0].cfg["origin"])
+    previous = failed.Previous.of(plane, keys, place, options.name, {call.name for call in calls})
+    options.name = options.name or previous.name or None
+    for number, id in previous.kept().items():
+        calls[number].id = id
+    return previous
 
 
 def _make_calls(
@@ -424,16 +460,18 @@ def _warnings_as_lines() -> Iterator[None]:
         yield
 
 
-def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk:
-    name = options.name or call.name
+def _plain_thunk(call: Call, plan: planner.Plan) -> Thunk:
     try:
-        made = thunk(call.fn, *call.args, **call.kwargs)
+        return thunk(call.fn, *call.args, **call.kwargs)
     except TypeError as error:  # the arguments do not match the signature
         message = str(error)
         if plan.shape == "def" and not call.kwargs:
             message += " Pass arguments with -a NAME=EXPR"
         raise UsageError(message) from error
-    made = made.with_cfg(**call.cfg).with_any_arguments()
+
+
+def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk:
+    made = _plain_thunk(call, plan).with_cfg(**call.cfg).with_any_arguments()
     if options.env:
         made = made.with_cfg(env=options.env)
     if "files" in call.cfg:  # its modules are sent with it, so it needs no git working tree
@@ -441,7 +479,7 @@ def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk
     return made.with_options(
         retries=options.retries,
         timeout=options.timeout,
-        name=name,
+        name=options.name or call.name,
         log=True,
         capture_limit=min(filter(None, (options.max_size, settings.payload_limit())), default=None),
         tags=options.tags,
@@ -453,25 +491,27 @@ def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk
 def _submissions(
     plan: planner.Plan, calls: list[Call], options: argparse.Namespace, batch: Batch, recording: Recording
 ) -> list[Submission]:
-    """Serialize all jobs before any is stored. In a fan-out, each job's key is `--key` plus its index."""
+    """Serialize all new jobs before any is stored. In a sweep, each job's key is `--key` plus its index."""
     ids: Sequence[str | None] = [None]
     stored_key = own_key(batch.plane, options.key)
     keys: Sequence[str | None] = [stored_key]
-    variables = variables_of(plan, options)
-    calls[0].cfg["origin"]["variables"] = " ".join(variables)  # all calls share their origin
-    if len(calls) > 1:
-        members = Members.new([options.name or call.name for call in calls], stored_key, variables)
+    new = [call for call in calls if not call.id]
+    if "call" in calls[0].cfg:
+        kept = {number: call.id for number, call in enumerate(calls) if call.id}
+        names = [options.name or call.name for call in calls]
+        members = Members.new(names, stored_key, variables_of(plan, options))
+        members = replace(members, size=len(new), reused=list(kept.values()), places=list(kept))
         ids = members.ids()
         keys = members.keys()
-        sweep = members.cfg()
-        for call in calls:
-            call.cfg["sweep"] = sweep
+        for number, call in enumerate(new):
+            call.cfg["sweep"] = members.cfg(number)
     order = {name: getattr(options, name) for name in ("priority", "delay", "after", "after_any")}
     thunks = [_thunk(call, plan, options) for call in calls]
     batch.shared = {CALLS: thunks, Recording: recording}
+    wanted = [job for job, call in zip(thunks, calls, strict=True) if not call.id]
     return [
         submission(job, batch=batch, id=id, key=key, **order)
-        for job, id, key in zip(thunks, ids, keys, strict=True)
+        for job, id, key in zip(wanted, ids, keys, strict=True)
     ]
 
 
@@ -495,7 +535,7 @@ def _check_schedule(options: argparse.Namespace) -> None:
         if options.tz or options.missed or options.overlap:
             raise UsageError("--tz, --missed and --overlap require --cron, such as --cron '0 3 * * *'")
         return
-    flags = ("out", "result", "wait", "key", "delay", "after", "after_any")
+    flags = ("out", "result", "wait", "key", "delay", "after", "after_any", "failed")
     given = [f"--{name.replace('_', '-')}" for name in flags if getattr(options, name)]
     if given:
         raise UsageError(f"--cron creates a schedule, so it cannot be combined with {' or '.join(given)}")
@@ -536,13 +576,13 @@ def _schedule(plan: planner.Plan, calls: list[Call], options: argparse.Namespace
 def _show(
     plan: planner.Plan,
     first: Call,
-    items: list[Submission],
+    items: dict[str, Submission],
     ids: list[str],
     options: argparse.Namespace,
     plane: Plane,
     has_page: bool,
 ) -> Any:
-    """Print the hints, and show the panel of the jobs."""
+    """Print the hints, and show the panel of the jobs. `items` are the new ones, by id."""
     # Imported lazily, so that `--quiet` does not load the renderers.
     with collector_paused():
         from lakeshore.notebook.panels.live_panel import show_jobs
@@ -550,7 +590,7 @@ def _show(
     lines = [*plan.hints, _id_hint(plane, first)]
     lines += [
         existing_key_note(plane, item.key, id, has_changed=_has_changed(plane, item, id))
-        for item, id in zip(items, ids, strict=True)
+        for id, item in items.items()
         if id != item.id
     ]
     say(filter(None, lines))
@@ -560,17 +600,17 @@ def _show(
         name=_panel_name(plan, items, ids, plane),
         text=options.text,
         waits=options.wait is not None,
-        notify=common_name(items) if has_page else None,
+        notify=common_name(list(items.values())) if has_page else None,
     )
 
 
-def _panel_name(plan: planner.Plan, items: list[Submission], ids: list[str], plane: Plane) -> str:
+def _panel_name(plan: planner.Plan, items: dict[str, Submission], ids: list[str], plane: Plane) -> str:
     """Return the title of the panel: the call with its argument values, or else the submitted source."""
     from lakeshore.notebook.render.values import call_shown  # imported lazily, see `_show`
 
     if len(ids) == 1:
         call = call_shown(plane.envelope(ids[0]))
-        is_existing_job = ids[0] != items[0].id  # its key was already in use
+        is_existing_job = any(id != item.id for id, item in items.items())  # its key was already in use
         if call.startswith(f"{plan.name}(") or (call and is_existing_job):
             return call
     if plan.label.partition("(")[0] == plan.name:

@@ -86,6 +86,12 @@ def add_submit(p: Parser) -> None:
         "combinations, up to 2,000,000.",
     )
     add(
+        "--failed",
+        action="store_true",
+        help="submit only the calls that have no successful or unfinished job in this cell's previous sweep, "
+        "with the present code",
+    )
+    add(
         "--resume",
         action="store_true",
         help="take snapshots of the job while it runs, and continue from the latest one after a crash",

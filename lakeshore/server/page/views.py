@@ -16,7 +16,7 @@ from lakeshore.charts.picture import key_html
 from lakeshore.charts.plot import metrics_html, plot_html
 from lakeshore.metrics.numbers import MAX_KEYS
 from lakeshore.operations.comparison import Arrangement
-from lakeshore.operations.find import abbreviates, stored_members
+from lakeshore.operations.find import abbreviates, completed, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.ownership import typed_key
@@ -173,9 +173,10 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
                 f"job {row['id']!r} is not part of a sweep. Select the jobs that you want to compare.",
             )
         first = replace(members, size=min(members.size, SWEEP_JOBS))
-        ids = stored_members(plane, first, row["queue"]) if members.key else first.ids()
+        whole = completed(plane, members).with_reused()
+        ids = stored_members(plane, first, row["queue"]) if members.key else whole[:SWEEP_JOBS]
         title = f"Sweep of {members.name or 'several functions'}"
-        title += f" (the first {SWEEP_JOBS:,} jobs)" if members.size > SWEEP_JOBS else ""
+        title += f" (the first {SWEEP_JOBS:,} jobs)" if len(whole) > SWEEP_JOBS else ""
     elif query["runs"]:
         runs = plane.followed.runs(_row_of(plane, query["runs"])["id"])
         if runs is None:
