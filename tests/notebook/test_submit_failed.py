@@ -75,7 +75,7 @@ def test_a_changed_list_is_finished_in_two_steps_and_shown_whole(notebook):
 
 def test_only_the_arguments_count_also_after_a_restart(notebook):
     cell = "jobs = {(kind, n): run(make(n)) for kind, make in enumerate((Model, scaled, array)) for n in ns}"
-    methods = "models = [Model(n) for n in ns]\nfits = [model.fit() for model in models]"
+    methods = "methods = [Model(n).fit for n in ns]\nfits = [run(fit) for fit in methods]"
     notebook.ok(CLASSES, "ns = 1, 2")
     sweep(notebook, cell)
     sweep(notebook, methods)
