@@ -107,6 +107,7 @@ class _Job:
     ) -> wire.Envelope:
         fn, cfg = old.fn, old.cfg
         cfg.pop("sweep", None)
+        cfg.pop("call", None)  # so that `--failed` does not take it for the cell's previous sweep
         if members.size > 1:
             cfg["sweep"] = members.cfg()
         if (record := cfg.get("record")) is not None:

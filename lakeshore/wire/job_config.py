@@ -87,6 +87,8 @@ class JobConfig(TypedDict, total=False):
     """Identifies a call of a sweep apart from its code. See `lakeshore.notebook.submit.failed`."""
     fingerprint: str
     """The digest by which a repeated submission is recognized."""
+    is_udf: bool
+    """Present if the function is a udf, which must return the keys that it writes."""
     keep: dict[str, Any]
     """The variables that a whole cell stores: their ``names``, or a limit in ``bytes``."""
 

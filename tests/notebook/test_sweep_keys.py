@@ -43,6 +43,13 @@ def test_the_panel_notices_torch_save(kernel):
     assert "the same path, weights.pt, so" in sweep(kernel, "import torch\ntorch.save(lr, 'weights.pt')")
 
 
+def test_only_a_udf_must_return_its_keys(kernel):
+    sweep(kernel, "(run.write('out', dir=True) / 'model.pt').write_text(str(lr))\nreturn {'loss': lr}")
+    assert kernel.value("[(q.fetch(job, 'out') / 'model.pt').read_text() for job in jobs]") == list("123")
+    kernel.ok("from lakeshore import udf", "strict = udf(train)")
+    assert "was written but not returned" in kernel.run("%%lakeshore submit gpu -q -w\nstrict(4)").text
+
+
 def test_the_magic_shows_the_size_of_the_files_before_it_deletes_them(kernel):
     sweep(kernel, "run.write('large.pt').write_bytes(bytes(2**20))\nreturn 'large.pt'")
     asked = kernel.run("%lakeshore prune --files --older-than 0s --dry-run")

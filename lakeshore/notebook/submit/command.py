@@ -30,6 +30,7 @@ from lakeshore.base.text import age, size, timestamp
 from lakeshore.errors import CaptureTooLarge
 from lakeshore.functions import pickler, transport
 from lakeshore.functions.arguments import read_calls
+from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.capture import LargeCaptureWarning, UndefinedNameWarning
 from lakeshore.functions.source import show_texts
 from lakeshore.functions.thunk import TRIAL, Thunk, thunk
@@ -472,6 +473,8 @@ def _plain_thunk(call: Call, plan: planner.Plan) -> Thunk:
 
 def _thunk(call: Call, plan: planner.Plan, options: argparse.Namespace) -> Thunk:
     made = _plain_thunk(call, plan).with_cfg(**call.cfg).with_any_arguments()
+    if isinstance(call.fn, BodyWrapper):
+        made = made.with_cfg(is_udf=True)
     if options.env:
         made = made.with_cfg(env=options.env)
     if "files" in call.cfg:  # its modules are sent with it, so it needs no git working tree

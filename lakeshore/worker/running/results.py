@@ -17,6 +17,7 @@ from lakeshore.wire import FrameKind
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.content import Split
 from lakeshore.wire.large import BYTES, Packed, cut
+from lakeshore.wire.origin import is_submitted_call
 from lakeshore.worker import rich_values
 from lakeshore.worker.outcome import Document, Done
 from lakeshore.worker.output import COMMIT_BYTES
@@ -94,7 +95,9 @@ class Results:
         The result of such a job is saved as the last value of its stream.
         """
         self._state.cancel.hold(True)  # the function has returned, so no interrupt may cost its result
-        if "process" in self._state.envelope.cfg:  # a `run` cell gives back variables instead of a result
+        # A cell gives back variables instead, and the magic's call must not fail unless the plain one does.
+        cfg = self._state.envelope.cfg
+        if "process" in cfg or (is_submitted_call(cfg) and "is_udf" not in cfg):
             yielded = [*yielded, *(key.given for key in written_keys())]
         run = current()
         self._uploads.outputs.mentioned_in([result, yielded], run)  # this mends links between keys
