@@ -123,7 +123,7 @@ def versions_behind(modules: Iterable[str], own: Mapping[str, Sequence[Any]]) ->
     names = set(modules).union(*(imports_in(source, "") for _, source, *_ in own.values()))
     tops = {name.partition(".")[0] for name in own}
     found = packages_of(name for name in names if name.partition(".")[0] not in tops)
-    return {PYTHON: sys.version.split()[0]} | {name: version for _, name, version, _ in found if version}
+    return {PYTHON: sys.version.split()[0]} | {name: version for _, name, version, *_ in found if version}
 
 
 def _imported_by(name: str) -> set[str]:

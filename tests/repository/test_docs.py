@@ -43,7 +43,7 @@ _ARROW = re.compile(r"\s# → (?P<value>.+)$")
 _DURABLE = "<!-- kernel: lakeshore -->"
 TASKS = [
     ROOT / f"docs/guide/{name}.md"
-    for name in ("install", "submit", "watch", "debug", "stop", "sweep", "come-back", "clean-up")
+    for name in ("install", "submit", "watch", "debug", "stop", "sweep", "reproduce", "come-back", "clean-up")
 ]
 """The pages about `submit` that need no other machine."""
 

@@ -64,6 +64,7 @@ NAMES_A_LIBRARY = {
     "cells/arrays.py": "numpy",  # shared memory is described by arrays, also that of tensors
     "cells/parameters.py": "omegaconf pydantic",  # it reads the fields of configurations
     "shipping/configurations.py": "gin",  # a file extension
+    "operations/project_files.py": "gin",  # likewise
     "cli/output.py": "rich pandas",  # it draws with rich, and prints a table as a result
     "functions/track.py": "rich",
     "metrics/lines.py": "keras safetensors",  # it parses text, which may come from another program

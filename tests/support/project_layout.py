@@ -51,3 +51,29 @@ def check(kernel, folder, flags=""):
     assert kernel.literal("%lakeshore result job --timeout 200") == RESULT
     for _ in range(2):  # the second cell finds the package imported
         assert kernel.literal(f"%%lakeshore run gpu {flags}\neverywhere()") == RESULT
+
+
+def check_rerun(kernel, folder, flags=""):
+    """Repeat a job of each kind after a later job has sent other versions of its files."""
+    call = "%%lakeshore submit gpu -q --wait\n{} = (lambda: (read(), random.random()))()"
+    cells = [
+        f"%%lakeshore run gpu {flags} {more}\nx = 1\nprint(read(), random.random(), x)"
+        for more in ("", "--grid x=[2]")
+    ]
+    kernel.ok(
+        "import random", call.format("old"), cells[0], "cell = _lakeshore", cells[1], "(point,) = _lakeshore"
+    )
+    kernel.ok("%lakeshore wait point")
+    (folder / "data/train.txt").write_text("edited")
+    write(
+        folder / "src/lab/data.py",
+        FILES["src/lab/data.py"].replace('"end").read_text()', '"end").read_text() * 2'),
+    )
+    kernel.ok("import importlib, lab.data\nread = importlib.reload(lab.data).read", call.format("new"))
+    assert kernel.literal("%lakeshore result new")[0] == "edited.."
+    for name in ("old", "cell", "point"):
+        kernel.ok(f"again = %lakeshore rerun {name} --wait --text")
+        command = "%lakeshore result" if name == "old" else "%lakeshore logs"
+        first, second = (kernel.literal(f"shown = {command} {each}\nstr(shown)") for each in (name, "again"))
+        line = next(each for each in first.splitlines() if "cat dog." in each)
+        assert line in second, (first, second)

@@ -289,6 +289,7 @@ def test_the_processes_of_a_job_find_the_data_of_its_package(shared, member, fol
     _, project = member("a")
     kernel = shared.notebook("a", python=project_layout.create(project).python)
     project_layout.check(kernel, project / "repo" / folder, "--allow-pickled")
+    project_layout.check_rerun(kernel, project / "repo", "--allow-pickled")
     kernel.close()
 
 

@@ -45,3 +45,4 @@ def test_a_package_finds_the_data_of_its_project(lab, home, tmp_path, folder):
     with editable.kernel(tmp_path / "repo" / folder, home) as kernel:
         kernel.ok(f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}")
         project_layout.check(kernel, tmp_path / "repo" / folder)
+        project_layout.check_rerun(kernel, tmp_path / "repo")
