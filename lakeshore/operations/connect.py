@@ -171,7 +171,7 @@ def open_connection(host: str | None, *, forget: bool, yes: bool, **options: Any
         options |= _recalled(remembered.read(address.name), Ssh(address).report)
     if isinstance(options["gpus"], Iterable) and not isinstance(options["gpus"], str):
         options["gpus"] = ",".join(map(str, options["gpus"]))
-    defaults = {name: 1 for name in ("workers", "gpus_per_worker") if options[name] is None}
+    defaults: dict[str, Any] = {name: 1 for name in ("workers", "gpus_per_worker") if options[name] is None}
     connection = set_up_host(host, **options | defaults)
     if not is_plain:  # the cluster itself keeps each queue's --slurm, with its --setup
         given = {name: options[name] for name in _REMEMBERED if name != "setup" or options["slurm"] is None}
