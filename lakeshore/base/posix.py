@@ -166,6 +166,7 @@ def lock_if_free(file: int | IO[Any]) -> bool:
 def read_file(path: str) -> bytes | None:
     """Return the content of a file, or None if it cannot be read."""
     try:
-        return Path(path).read_bytes()
+        with open(path, "rb", buffering=0) as file:  # noqa: PTH123 - twice as fast
+            return file.readall()
     except OSError:
         return None

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any
 
 from lakeshore import wire
 from lakeshore.base.text import some
 from lakeshore.calls.environment import private_file as new_private_file
 from lakeshore.cells.clients import credentials
-from lakeshore.cells.request import Cell, cell_of
+from lakeshore.cells.request import cell_of
 from lakeshore.cells.settings import call_variables, environment, of_notebook, private_file
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.errors import DispatchError, NotSupported, UnpackError
@@ -122,7 +121,7 @@ class _Job:
             # The file is deleted once its notebook has ended and no job needs it.
             if sent and sent["file"] and not any(private_file.read(sent["file"]).values()):
                 private = self._present(call_variables.unpacked(sent["variables"]).withheld)
-                everything = environment.changes({}, of_notebook.SET_BY_THE_KERNEL)
+                everything = environment.with_earlier(self._variables(), of_notebook.SET_BY_THE_KERNEL)
                 sent["file"] = new_private_file(self._plane, private, everything)
             if "kernel" in fn and (kernel := submitter.kernel()):
                 fn["kernel"] = kernel  # its own worker then gives the job the whole environment
@@ -131,15 +130,18 @@ class _Job:
             cfg.pop("holder", None)
             cfg.update({"process": new_id(), "background": True})
             if is_this_machine(cell["machine"]):
-                environment.hand_over(id, self._private_of(cell), with_all=self._is_local)
+                # Its own file, with the keys of its clients, was deleted when it ended.
+                keys = {
+                    credentials.HANDED_OVER + digest: text
+                    for digest, text in credentials.memory.texts.items()
+                }
+                whole = environment.with_earlier(self._variables()) if self._is_local else None
+                environment.hand_over(id, self._present(cell["private"]) | keys, whole)
         return replace(old, id=id, key=None, parent=None)
 
-    def _private_of(self, cell: Cell) -> Changes:
-        """Return the variables that a cell's job had, and the keys of its clients. Its own file is gone."""
-        known: Mapping[str, Any] = cell["identity"]["environment"]
-        named: Changes = {name: value for name, value in known.items() if type(value) is str}
-        keys = {credentials.HANDED_OVER + digest: text for digest, text in credentials.memory.texts.items()}
-        return named | keys | self._present(cell["private"])
+    def _variables(self) -> dict[str, str]:
+        manifest = records.manifest_of(self.envelope and self.envelope.cfg.get("record"))
+        return {} if manifest is None else manifest["variables"]
 
     def _present(self, names: Iterable[str]) -> Changes:
         """Return the present values of variables that are never stored. Another machine has its own."""

@@ -18,6 +18,8 @@ from typing import Any, Final, NamedTuple, Self, TypedDict
 from blake3 import blake3
 
 from lakeshore import settings
+from lakeshore.analysis.source_scan import strings_in
+from lakeshore.base.credentials import is_private_variable
 from lakeshore.base.file_version import FileVersion, modified_at
 from lakeshore.base.posix import read_file
 from lakeshore.base.text import plural, some
@@ -27,6 +29,7 @@ from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import machine_id, short_id
+from lakeshore.tracking.accesses import unobserved
 from lakeshore.wire.envelope import stored_envelope
 from lakeshore.wire.job_config import Record
 
@@ -47,12 +50,15 @@ class Manifest(TypedDict):
         The digest, the size and the ``st_mtime_ns`` of each file, by its real path.
     imported : dict
         The digest of each module that the job runs in another version, because it was not reloaded.
+    variables : dict
+        The environment variables that the job's code names, without possible credentials.
     """
 
     folder: str
     root: str
     files: dict[str, list[Any]]
     imported: dict[str, str]
+    variables: dict[str, str]
 
 
 class Usage(NamedTuple):
@@ -113,7 +119,7 @@ class Recording(contextlib.AbstractContextManager["Recording"]):
         if usage != self._usage:
             self._usage = usage
             self._record.update({"packages": dict(usage.packages), "generators": sorted(usage.generators)})
-            with _explained():
+            with _explained(), unobserved():  # these reads are no inputs of the running cell
                 self._add(usage)
         return self.share(id, self._record.copy())
 
@@ -131,9 +137,15 @@ class Recording(contextlib.AbstractContextManager["Recording"]):
         for path, source in sources.items():
             if blake3(source).hexdigest(16) not in self._files.get(path, ()):
                 self._imported[path] = self._stored(source)
-        project = self._project
+        named = set(usage.texts).union(*map(strings_in, sources.values())).intersection(os.environ)
         manifest = Manifest(
-            folder=project.folder, root=project.root, files=self._files, imported=self._imported
+            folder=self._project.folder,
+            root=self._project.root,
+            files=self._files,
+            imported=self._imported,
+            variables={
+                name: os.environ[name] for name in named if not is_private_variable(name, os.environ[name])
+            },
         )
         data = json.dumps(manifest, sort_keys=True).encode()
         self._record["file"] = str(self._folder / f"{blake3(data).hexdigest(16)}.json")

@@ -1,16 +1,23 @@
 """A job's record explains it, and `rerun` repeats it."""
 
+import asyncio
 import json
 import os
 import subprocess
 import sys
 
 import pytest
+from support.kernel import Kernel
+from support.processes import stop_workers
 from support.submitting import Submitter
+
+from lakeshore import Dispatch, Queue, SyncQueue, thunk
+from lakeshore.worker.loop import run_worker
 
 pytestmark = pytest.mark.slow
 
 MODEL = """
+import asyncio
 import json, random
 def fit(lr):
     import numpy
@@ -104,8 +111,39 @@ def test_the_command_repeats_a_job_unless_something_is_gone(notebook):
 
 def test_a_changed_record_is_no_duplicate(notebook):
     notebook.enter({"a.yaml": "1"}, "def f(): pass")
-    with notebook.busy():
-        notes = [notebook.submit("f()", flags="--text") for _ in range(2)]
-        notebook.write({"a.yaml": "2"})
-        notes.append(notebook.submit("f()", flags="--text"))
+    cell = "%%lakeshore submit unserved --text\nf()"
+    notes = [notebook.kernel.run(cell).text for _ in range(2)]
+    notebook.write({"a.yaml": "2"})
+    notes.append(notebook.kernel.run(cell).text)
     assert ["duplicate" in each for each in notes] == [False, True, False]
+
+
+def test_a_new_kernel_repeats_jobs_with_their_environment(tmp_path, home):
+    (tmp_path / "stage.py").write_text("import os\ndef read():\n    return os.environ.get('STAGE')")
+    try:
+        with Kernel(tmp_path, home, env={"STAGE": "first"}) as kernel:
+            kernel.ok("%load_ext lakeshore", "import stage")
+            for name, flag in (("call", ""), ("cell", "--cell")):
+                kernel.ok(f"%%lakeshore submit -q --wait --name {name} {flag}\nstage.read()")
+            kernel.shut_down()
+        (tmp_path / "stage.py").unlink()
+        with Kernel(tmp_path, home, env={"STAGE": "second"}) as kernel:
+            kernel.ok("%load_ext lakeshore")
+            for name in ("call", "cell"):
+                assert (
+                    kernel.literal(f"again = %lakeshore rerun {name} --text", "%lakeshore wait again")
+                    == "first"
+                )
+    finally:
+        stop_workers(home)
+
+
+def test_the_api_repeats_a_plain_call_and_a_payload():
+    q = SyncQueue("q", dispatch=Dispatch(":memory:"))
+    call, payload = q.submit(thunk(pow, 2, 3), key="once", tags=["a"], priority=2), q.submit({"x": 1})
+    again = q.plane.get(asyncio.run(Queue("other", dispatch=q.plane).rerun(call)))
+    assert (again["queue"], again["key"], again["priority"], list(again["tags"])) == ("q", None, 2, ["a"])
+    assert q.plane.envelope(q.rerun(payload)) == q.plane.envelope(payload)
+    for _ in range(2):
+        run_worker(q, once=True)
+    assert q.result(again["id"]) == 8

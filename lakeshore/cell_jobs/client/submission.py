@@ -209,7 +209,7 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         self._name_stored_variables(inputs)
         is_file = capabilities(plane).path is not None  # so the worker may be an automatic one
         if (inputs.private and not cell.options.is_hosted) or is_file:
-            environment.hand_over(id, inputs.private, with_all=is_file)
+            environment.hand_over(id, inputs.private, environment.changes({}, ()) if is_file else None)
         return id
 
     def _name_stored_variables(self, inputs: Inputs) -> None:

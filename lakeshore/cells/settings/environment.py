@@ -101,11 +101,9 @@ def _folder() -> Path:
     return posix.private_folder("credentials")
 
 
-def hand_over(id: str, private: Changes, *, with_all: bool) -> None:
-    """Write the credentials file for a job. `with_all` adds the whole environment of this process."""
-    content = _HandedOver(private=private, all=None)
-    if with_all:
-        content["all"] = changes({}, ())
+def hand_over(id: str, private: Changes, everything: Changes | None) -> None:
+    """Write the credentials file for a job, perhaps with the whole environment for an automatic worker."""
+    content = _HandedOver(private=private, all=everything)
     descriptor = os.open(_folder() / id, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(descriptor, "w", encoding="ascii") as file:  # noqa: PTH123 - a descriptor
         json.dump(content, file)
@@ -141,6 +139,12 @@ def named_in(texts: Iterable[str]) -> Changes:
     """Return the environment variables that these strings name, as in ``os.environ["DATASET"]``."""
     names = set(texts).intersection(os.environ)
     return {name: os.environ[name] for name in sorted(names) if not _OF_THE_PROCESS.match(name)}
+
+
+def with_earlier(values: Mapping[str, str], ignored: Collection[str] = ()) -> Changes:
+    """Return the whole environment, with the `values` that some variables had at an earlier time."""
+    kept = {name: value for name, value in values.items() if not _OF_THE_PROCESS.match(name)}
+    return {name: value for name, value in (changes({}, ()) | kept).items() if name not in ignored}
 
 
 def discard(id: str, *, may_be_requeued: bool = False) -> None:
