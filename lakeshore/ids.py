@@ -45,5 +45,12 @@ def ids_from(first: str, count: int) -> list[str]:
     return [_written(value + n) for n in range(count)]
 
 
+def time_of(id: str) -> float | None:
+    """Return when a ULID was made, or None for any other id."""
+    if len(id) != 2 * len(_SHIFTS) or not set(id) <= set(_DIGITS):
+        return None
+    return sum(_DIGITS.index(digit) << 5 * place for place, digit in enumerate(reversed(id[:10]))) / 1000
+
+
 def _written(value: int) -> str:
     return "".join([_PAIRS[value >> shift & 1023] for shift in _SHIFTS])

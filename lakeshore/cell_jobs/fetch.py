@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from lakeshore.base.text import some
+from lakeshore.cell_jobs.returned import kept_files
 from lakeshore.cell_jobs.returned.delivery import Delivery, JobFiles
 from lakeshore.cell_jobs.returned.download import download
 from lakeshore.cell_jobs.returned.own_files import load_notes, own_files
 from lakeshore.cells.request import cell_of
 from lakeshore.cells.stored import Stored
-from lakeshore.errors import LakeshoreError, NotSupported
+from lakeshore.errors import LakeshoreError
 from lakeshore.keys import KeyNotFound
 from lakeshore.notebook.notes import Remark
 from lakeshore.operations.members import Members
@@ -204,19 +205,16 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
 
     Raises
     ------
-    NotSupported
-        If the plane is not that of an agent, and the jobs have no owner.
     KeyNotFound
         If a pattern matches none of the jobs' files.
     """
     finished = _finished(plane, ids)
     is_owned = is_control_plane(plane) and any(row.get("owner") for row, _ in finished)
-    if host_of(plane).placement() is None and not is_owned:
-        raise NotSupported(
-            "%lakeshore fetch only works for jobs on a host that you connected to with `%lakeshore connect`, "
-            f"and for jobs of personal tokens, but this job is stored in {plane!r}. To get a file that the "
-            "job wrote with run.write, use q.fetch(ID, KEY)."
-        )
+    if host_of(plane).placement() is None and all(stored.folder is None for _, stored in finished):
+        with unobserved():
+            lines = list(kept_files.fetch(ids, patterns, force=force))
+        yield from lines
+        return
     returned = Returned(Path.cwd())
     jobs = [JobFiles(row, stored, returned, {}) for row, stored in finished]
     # A member may fetch a function's files without ever waiting for the job with a magic.
@@ -227,8 +225,6 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
         with unobserved():
             notes += _follow_removals(jobs)
     subject = f"job {ids[0]}" if len(ids) == 1 else f"the {len(ids)} jobs"
-    if is_owned and all(stored.folder is None for _, stored in finished):
-        notes.append(f"{subject} stored no files. A job that runs in your own directory leaves them there")
     yield from notes
     if notes and not latest:
         return

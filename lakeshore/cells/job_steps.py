@@ -75,6 +75,7 @@ from lakeshore.wire.parcel_records import ERROR, FRAMES, MODULES, SHELL, VALUE, 
 from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.children import gpu_use
 from lakeshore.worker.output import Sink
+from lakeshore.worker.running import project_view
 
 if TYPE_CHECKING:
     from lakeshore.shipping.own_folders.running import OwnFolder
@@ -317,6 +318,8 @@ def _execute(
             sink.write("stderr", f"lakeshore: {job_folder.on_other_machine()}\n")
         if own is not None:
             uses = own.uses_of_project(uses, reads)
+        for view in project_view.of_grid:
+            uses = view.for_reuse(uses, reads)
         if uses:
             sink.variables(files_frames(machine_id(), uses))
 

@@ -18,14 +18,10 @@ from lakeshore.analysis import modules
 from lakeshore.analysis.editable import roots_of
 from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import TransportError
+from lakeshore.job_files.view import SUFFIXES
 from lakeshore.shipping.credentials import is_credential
 
 ALSO_OF_DATA: Final = (".json", ".txt", ".xml")
-SUFFIXES: Final = (
-    ".py", ".pyx", ".sh", ".bash", ".sbatch", ".slurm", ".sql", ".r", ".R", ".jl", ".lua", ".cu", ".yaml",
-    ".yml", ".toml", ".jsonnet", ".libsonnet", ".json5", ".jsonc", ".cfg", ".ini", ".conf", ".config", ".gin",
-    ".properties", ".j2", ".jinja", ".jinja2", ".tmpl", ".prompt", *ALSO_OF_DATA,
-)  # fmt: skip
 FILE_BYTES: Final = 256 * 1024
 LARGE_FILE_BYTES: Final = 4 * 1024**2
 """The limit for a Python source, and for a file that the job names."""

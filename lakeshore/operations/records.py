@@ -24,6 +24,7 @@ from lakeshore.base.file_version import FileVersion, modified_at
 from lakeshore.base.posix import read_file
 from lakeshore.base.text import plural, some
 from lakeshore.errors import LakeshoreError
+from lakeshore.job_files.journal import FOLDER
 from lakeshore.operations.project_files import ProjectFiles
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
@@ -106,6 +107,7 @@ class Recording(contextlib.AbstractContextManager["Recording"]):
         with _explained():
             for each in (self._folder.parent, self._folder, self._use.parent, self._folder / "files"):
                 each.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._folder.with_name(FOLDER).mkdir(mode=0o700, exist_ok=True)  # see `note_unseen`
             self._use.with_suffix(_UNDER_WAY).touch()  # `free` spares what is stored or touched from now on
             self.began_at = self._use.with_suffix(_UNDER_WAY).stat().st_mtime
         return self
@@ -127,6 +129,7 @@ class Recording(contextlib.AbstractContextManager["Recording"]):
         if self._project is None:
             self._project = ProjectFiles([*usage.own, *usage.modules])
             self._record.update(self._project.commit())
+            self._record["root"] = self._project.root
         sources = {
             os.path.realpath(file): source for file, source, *_ in usage.own.values() if file and source
         }

@@ -11,6 +11,7 @@ from lakeshore.base import hooks
 from lakeshore.base.install import install_command
 from lakeshore.base.text import one_line, plural, size
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
+from lakeshore.job_files import kept
 from lakeshore.operations import records
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.summary import call_of, listed_envelope
@@ -18,6 +19,7 @@ from lakeshore.operations.unfetched_jobs import sparing, unfetched_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, ids_of
 from lakeshore.planes.space import KEEP_TAG, Removal, Space
+from lakeshore.planes.store_names import store_of
 from lakeshore.states import TERMINAL
 
 N_LARGEST: Final = 5
@@ -77,6 +79,7 @@ def delete_all(plane: Plane, ids: str | Iterable[str], *, dry_run: bool) -> Remo
 def reclaim(plane: Plane, deleted: Collection[str] | None = None) -> None:
     """Free the space of jobs that have just been deleted, whose ids may be known."""
     capabilities(plane).compact()
+    kept.free(store_of(plane), lambda job: plane.get(job) is None, deleted)
     records.free(plane, None if deleted is None else set(deleted))
 
 

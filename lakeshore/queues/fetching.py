@@ -14,6 +14,7 @@ from lakeshore import settings
 from lakeshore.base.text import some
 from lakeshore.context import current
 from lakeshore.errors import DispatchError, job_not_found
+from lakeshore.job_files import kept
 from lakeshore.keys import KeyNotFound, inside, join
 from lakeshore.operations.stored import StoredFacts, key_of
 from lakeshore.outputs import finding
@@ -194,6 +195,8 @@ def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
         if path := finding.find(ledger, id, row["fence"], full):
             return path
     if not is_first_attempt and (path := finding.find(Ledger(root), id, row["fence"], full)):
+        return path
+    if path := kept.find(id, full):
         return path
     if stored.area is not None:
         from lakeshore.shipping.own_folders.fetching import kept_version  # only the cells of a sweep need it

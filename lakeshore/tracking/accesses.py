@@ -63,7 +63,7 @@ _REDIRECTION: Final = re.compile(
     r"""(?P<operator>>>|>|\btee\s+(?:-a|--append)\s|\btee\s)\s*(?P<word>"[^"]+"|'[^']+'|[^\s;|&<>()'"]+)""",
     re.ASCII,
 )
-_OWN_RECORDS: Final = re.compile(r"/lakeshore-(attempts|copies)-|/\.lakeshore-outputs/")
+_OWN_RECORDS: Final = re.compile(r"/lakeshore-(attempts|copies)-|/\.lakeshore-(outputs|files)/")
 """Matches the private directories that a job's process writes to: those of its programs, copies and keys."""
 _VERSIONS: Final = re.compile(r"lakeshore-outputs/(?:\w+/)?jobs/\w+/(?:own|fetched)/")
 """Matches the paths that `run.write` and `q.fetch` return if jobs share a key. They are the user's files."""
@@ -264,6 +264,8 @@ def audit(event: str, arguments: tuple[Any, ...], events: Container[str] = _hear
             shortcuts.clear()
             return
         caller = sys._getframe(1)
+        while caller.f_globals.get("__name__") == "lakeshore.job_files.patches" and caller.f_back:
+            caller = caller.f_back
         if event == "open" and not (_wanting_reads or arguments[2] & WRITING):
             # An ``import`` holds a lock, which is much faster to rule out than its frames.
             may_import = _IMPORTLIB.get("_module_locks", True) or caller.f_globals is _LOADERS

@@ -16,6 +16,8 @@ class Record(TypedDict):
     """The versions of Python and of the libraries that the job uses, also through the user's modules."""
     generators: list[str]
     """The modules whose random state the job gets."""
+    root: NotRequired[str]
+    """The top of the project."""
     commit: NotRequired[str]
     is_dirty: NotRequired[bool]
     """Whether tracked files differed from the commit. It is not determined in a large project."""

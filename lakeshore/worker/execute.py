@@ -270,7 +270,7 @@ class _Run:
             self.outputs.begin(run.root)
             running = _NO_CONTEXT if self.call is None else self.call.running()
             threads = _NO_CONTEXT if self._script is None else self._script.awaiting_threads(self._state)
-            with spares, running, self._keeping_variables(), self._reporting_writes(), threads:
+            with spares, running, self._keeping_variables(), threads:
                 value = call(
                     fn,
                     args,
@@ -297,15 +297,6 @@ class _Run:
         result = loading.result_of(self._state, job)
         self.outputs.receive(job, result)
         return result
-
-    def _reporting_writes(self) -> AbstractContextManager[object]:
-        """Return a context that reports the files which a call of a sweep replaces."""
-        cfg = self._state.envelope.cfg
-        if "sweep" not in cfg or "process" in cfg:  # the cells of a sweep have their own directories
-            return _NO_CONTEXT
-        from lakeshore.worker.reporting.plain_writes import PlainWrites  # only a sweep needs it
-
-        return PlainWrites(self._state.sink, self.outputs.is_key).watching()
 
     def _context(self) -> AbstractContextManager[RunContext]:
         """Return the context in which `lakeshore.run` refers to this job."""

@@ -17,7 +17,7 @@ LAYERS = {
     -1: "errors stored_names shipping.credentials shipping.exclusions base.text base.file_names",
     0: "base states settings version shipping.hidden shipping.cluster_sharing",
     1: "analysis ids inventory wire context keys metrics base.same_files",
-    2: "tracking charts shipping.git_trees",
+    2: "job_files tracking charts shipping.git_trees",
     3: "planes outputs",
     4: "operations",
     5: "shipping queues server conformance",

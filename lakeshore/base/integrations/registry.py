@@ -50,6 +50,32 @@ _OTHER_PACKAGES: Final = {
     "tensorboardX": "tensorboard",
     "urllib3": "requests",
 }
+FILE_OPENERS: Final = [
+    ("torch.serialization:_open_zipfile_writer", 0, "name_or_buffer", "w"),
+    ("torch:load", 0, "f", "r"),
+    *((f"safetensors.{name}:serialize_file", 1, "filename", "w") for name in ("torch", "numpy", "flax")),
+    ("safetensors:safe_open", 0, "filename", "r"),
+    ("h5py._hl.files:make_fid", 0, "name", ""),
+    ("numpy.lib._datasource:open", 0, "path", ""),
+    ("cv2:imread", 0, "filename", "r"),
+    *((f"polars:read_{name}", 0, "source", "r") for name in ("csv", "json", "parquet")),
+    ("pyarrow.parquet:read_table", 0, "source", "r"),
+    ("xgboost.core:Booster.load_model", 1, "fname", "r"),
+    ("xgboost.core:Booster.save_model", 1, "fname", "w"),
+    ("lightgbm.basic:Booster.save_model", 1, "filename", "w"),
+]
+"""The functions that open a path without Python's `open`, with its position, its keyword, and the mode.
+
+An empty mode is the next argument. This is plain data, because a job's programs may lack lakeshore.
+"""
+LISTS_RUNS: Final = (
+    "mlflow.",
+    "lightning.fabric.loggers.",
+    "lightning.pytorch.loggers.",
+    "lightning_fabric.loggers.",
+    "pytorch_lightning.loggers.",
+)
+"""The modules that must see the runs of all jobs of a grid."""
 _BUILT_IN: Final = {name: name for name in _LIBRARIES} | _OTHER_PACKAGES
 _NO_FACTS: Final = Integration()
 

@@ -58,7 +58,11 @@ def _on_this_machine(stored: StoredFacts) -> list[str]:
             continue
         if files.name_of(path) not in keys and files.has_changed(path, use):
             names.append(files.name_of(path))
-    notes = [f"{_CHANGED.format(some(names))}. {_OWN_NAMES}"] if names else []
+    notes = (
+        [f"{_CHANGED.format(some(names))}. To get the job's version: %lakeshore fetch {stored.id}"]
+        if names
+        else []
+    )
     if keys:
         notes.append(
             f"{some(keys)} is not this job's version. To get that version, call "

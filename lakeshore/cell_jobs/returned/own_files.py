@@ -6,6 +6,8 @@ import os
 from collections.abc import Iterator
 
 from lakeshore.base.text import some
+from lakeshore.cell_jobs.returned import kept_files
+from lakeshore.job_files.journal import FOLDER
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.host_files import AgentFiles, OwnFiles
@@ -27,10 +29,11 @@ def own_files(stored: StoredFacts, *, load: bool = False) -> OwnFiles | None:
         existing = [] if load else list(filter(os.path.lexists, rewritten))
         return OwnFiles(names=existing, unloaded=existing)
     if stored.hardware is not None and not has_files_of(stored.hardware["machine"]):
-        place = f"{stored.area}/jobs/{stored.id}/kept on {stored.hardware['host']}"
+        place = f"{stored.area}/jobs/{stored.id} on {stored.hardware['host']}"
         return OwnFiles(notes=[f"any files that the job wrote are in {place}"])
     with unobserved():
-        return loading.own_files(stored, load=load)
+        compare = kept_files.of_grid if stored.area.endswith(FOLDER) else loading.own_files
+        return compare(stored, load=load)
 
 
 def load_notes(files: OwnFiles, *, is_here: bool) -> Iterator[str]:

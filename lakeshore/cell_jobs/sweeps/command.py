@@ -6,16 +6,14 @@ import argparse
 import contextlib
 import itertools
 import math
-import os
 import shlex
 import sys
 from collections.abc import Collection, Iterable, Iterator
-from pathlib import Path
 from typing import Any, Protocol
 
 from IPython.core.error import UsageError
 
-from lakeshore import settings, wire
+from lakeshore import wire
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.top_values import name_of
 from lakeshore.cell_jobs.client import background
@@ -33,14 +31,9 @@ from lakeshore.cells.settings import process_settings
 from lakeshore.notebook.notes import listed
 from lakeshore.operations import summary
 from lakeshore.operations.members import Members
-from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
-from lakeshore.shipping.own_folders.baseline import take
 from lakeshore.shipping.own_folders.callers import with_functions
 from lakeshore.shipping.own_folders.intentions import only_inserts
-from lakeshore.shipping.own_folders.layout import Area, discard
-from lakeshore.shipping.own_folders.running import FolderOption
-from lakeshore.tracking.accesses import unobserved
 from lakeshore.wire.job_config import JobConfig
 
 
@@ -159,10 +152,14 @@ class GridRun:
             return {}
         members = Members.new([name] * len(points), None, [], reused=[reused[n] for n in sorted(reused)])
         ids = dict(zip(points, members.ids(), strict=True))
-        own_files: contextlib.AbstractContextManager[JobConfig] = contextlib.nullcontext({})
+        of_folder: JobConfig = {}
         if not self._options.share_files:
-            own_files = baseline(self._plane, self._cell, self._shell.user_ns, members, self._notes)
-        with own_files as of_folder, self._run.submitter() as submitter:
+            tree = parse_source(self._cell.code.text)
+            inserts = tree is not None and only_inserts(
+                with_functions(tree, self._shell.user_ns), if_exists=False
+            )
+            of_folder["own_folder"] = {"only_inserts": inserts}
+        with self._run.submitter() as submitter:
             for number, point in points.items():
                 with self._inputs_at(point) as (cell, inputs):
                     _check_stored(inputs)
@@ -208,35 +205,3 @@ def _check_stored(inputs: Inputs) -> None:
             "that only in its worker's process. Create it in this cell, or run the earlier cell again "
             "without --keep."
         )
-
-
-@contextlib.contextmanager
-def baseline(
-    plane: Plane,
-    cell: Prepared,
-    namespace: dict[str, Any],
-    members: Members,
-    notes: list[str],
-) -> Iterator[JobConfig]:
-    """Keep the directory as it is for the jobs that the block submits. Yield their further options."""
-    store = capabilities(plane).path
-    option = FolderOption(area=None, store=None if store is None else str(store))
-    if tree := parse_source(cell.code.text):
-        option["only_inserts"] = only_inserts(with_functions(tree, namespace), if_exists=False)
-    with contextlib.ExitStack() as undo:
-        # Otherwise the first job takes the baseline, on its machine and after the jobs that it waits for.
-        if store is not None and os.name == "posix" and not (cell.after or cell.after_any):
-            try:
-                with unobserved():
-                    area = Area.of(Path.cwd(), settings.read().home)
-                    undo.callback(discard, area.baseline(members.first))
-                    ids = members.reused + members.ids()
-                    notes += take(area, members.first, Path.cwd(), ids, option["store"]).notes()
-            except OSError as error:
-                raise UsageError(
-                    f"the sweep could not keep the present state of its directory: {error}. Check that the "
-                    "disk has space."
-                ) from None
-            option["area"] = str(area.path)
-        yield {"own_folder": option}
-        undo.pop_all()

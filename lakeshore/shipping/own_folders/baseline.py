@@ -7,7 +7,6 @@ import heapq
 import os
 import shutil
 import stat
-import subprocess
 import tempfile
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
@@ -22,7 +21,6 @@ from lakeshore.shipping.credentials import is_credential, may_be_credential
 from lakeshore.shipping.own_folders.layout import Area, Placed, discard, read_data, write_data
 from lakeshore.shipping.returned import LINK_PREFIX
 from lakeshore.tracking.places import ENVIRONMENTS, is_shared
-from lakeshore.tracking.stamps import identity_of, open_files
 
 MOST_ENTRIES: Final = 150_000
 _FOLDER_ENTRIES: Final = 50
@@ -31,8 +29,6 @@ COPIED_BYTES: Final = 16 * 1024 * 1024
 """The total size of the files that are copied. The others are linked."""
 _PER_FILE_BYTES: Final = 16 * 1024
 """Each copy also counts as this size, which limits their number."""
-_OPEN_BYTES: Final = 256 * 1024 * 1024
-"""A file up to this size is copied once if the notebook has it open, and may write to it at any time."""
 _CREDENTIAL_BYTES: Final = 64 * 1024
 _OF_TOOLS: Final = frozenset(
     {".git", ".hg", ".svn", "node_modules", ".ipynb_checkpoints", ".lakeshore-outputs"}
@@ -105,14 +101,14 @@ class Baseline(NamedTuple):
         ]
 
 
-def take(area: Area, sweep: str, project: Path, members: Sequence[str], store: str | None) -> Baseline:
+def take(area: Area, sweep: str, project: Path, members: Sequence[str]) -> Baseline:
     """Return a sweep's baseline. Unless it exists, take it now, without the files of its `members`."""
     path = area.baseline(sweep)
     path.parent.mkdir(exist_ok=True)
     with area.placing() as placed:
         if path.exists():
             return Baseline.read(path)
-        entries = _Scan(project, area, store).entries()
+        entries = _Scan(project, area).entries()
         leave_out(created_by(members, area, placed), entries, placed)
         draft = Path(tempfile.mkdtemp(suffix=".new", dir=path.parent))
         try:
@@ -152,7 +148,6 @@ def _keep_files(entries: dict[str, Entry], folder: Path) -> dict[str, str]:
     names = [name for name, entry in entries.items() if entry.is_file and not is_private(name, entry)]
     # Small files near the top are edited most often.
     names.sort(key=lambda name: (name.count("/"), entries[name].size_bytes))
-    in_use = open_files()
     room_bytes = COPIED_BYTES
     can_clone = True
     for number, name in enumerate(names):
@@ -160,20 +155,16 @@ def _keep_files(entries: dict[str, Entry], folder: Path) -> dict[str, str]:
         entry = entries[name]._replace(source=f"{number:x}")
         target = f"{folder}/{entry.source}"
         fits = entry.size_bytes + _PER_FILE_BYTES <= room_bytes and os.access(source, os.R_OK)
-        # Closing a file here would release the locks that a database of this process holds on it.
-        is_open = identity_of(source) in in_use
-        can_clone = can_clone and (is_open or copying.clone(source, target))
+        can_clone = can_clone and copying.clone(source, target)
         try:
-            if can_clone and not is_open:
+            if can_clone:
                 entries[name] = _as_copied(entry._replace(kind="clone"), target)
             elif fits:
-                (_copy_in_program if is_open else shutil.copy2)(source, target)
+                shutil.copy2(source, target)
                 entries[name] = _as_copied(entry._replace(kind="copy"), target)
                 room_bytes -= entry.size_bytes + _PER_FILE_BYTES
             else:
-                if is_open and entry.size_bytes <= _OPEN_BYTES:
-                    _copy_in_program(source, target)
-                elif not copying.link(source, target):
+                if not copying.link(source, target):
                     symbolic[name] = entry.source
                 entries[name] = entry
         except FileNotFoundError:  # it has just been removed
@@ -186,18 +177,11 @@ def _as_copied(entry: Entry, copy: str) -> Entry:
     return Entry.of(copy)._replace(kind=entry.kind, source=entry.source)
 
 
-def _copy_in_program(source: str, target: str) -> None:
-    done = subprocess.run(["cp", "-p", source, target], capture_output=True, check=False)  # noqa: S603, S607
-    if done.returncode:
-        shutil.copy2(source, target)  # for the error
-
-
 class _Scan:
     """Lists a project. If it is too large, the largest directories at its top are left out as a whole."""
 
-    def __init__(self, project: Path, area: Area, store: str | None) -> None:
+    def __init__(self, project: Path, area: Area) -> None:
         self._project = project
-        self._store = () if store is None else (store,)
         self._ours = {str(area.path.parent), str(settings.read().home)} - {str(project)}
         self._is_home = is_shared(str(project))
 
@@ -235,7 +219,7 @@ class _Scan:
                 with contextlib.suppress(FileNotFoundError):
                     path = folder + last
                     entry = Entry.of(path)
-                    if path.startswith(self._store) or (entry.kind == "folder" and self._is_shared(path)):
+                    if entry.kind == "folder" and self._is_shared(path):
                         entry = Entry("shared", source=path)
                     yield prefix + last, entry
 

@@ -50,18 +50,12 @@ class FolderOption(TypedDict):
 
     Attributes
     ----------
-    area : str or None
-        The area on the kernel's machine, if the kernel has taken the baseline.
-    store : str or None
-        The prefix of the paths of the plane's store, which may be in the project.
     leftovers : list
         Only for a cell with a `cells.request.Replay`: what the notebook's own run of it has written.
     only_inserts : bool
         Whether the cell only adds rows to databases.
     """
 
-    area: str | None
-    store: str | None
     leftovers: NotRequired[list[Leftover]]
     only_inserts: NotRequired[bool]
 
@@ -79,7 +73,6 @@ class SweptJob:
     id: str
     option: FolderOption
     members: Members | None
-    is_beside_kernel: bool
     note: Callable[[str], None]
     report: Callable[[WorkspaceReport], None]
     is_forked: Callable[[], bool]
@@ -171,12 +164,10 @@ def tree_for(swept: SweptJob, home: Path, sent: Iterable[str] = ()) -> Tree:
     ids = [swept.id] if members is None else members.reused + members.ids()
     sweep = swept.id if members is None else members.first
     with accesses.unobserved(), _explained(f"create its own version of {project}"):
-        of_kernel = swept.option["area"] if swept.is_beside_kernel else None
-        is_usable = of_kernel is not None and os.access(of_kernel, os.W_OK)
-        area = Area(Path(of_kernel or "")) if is_usable else Area.of(project, home)
+        area = Area.of(project, home)
         if swept.id == sweep:
             discard_old(home)
-        taken = baseline.take(area, sweep, project, ids, swept.option["store"])
+        taken = baseline.take(area, sweep, project, ids)
         job = area.job(swept.id) or JobFolder(area, swept.id, Record(str(project), sweep, ids))
         if job.record.state == "new":
             job.record.sent = _lacking(taken, project, sent)
@@ -201,7 +192,7 @@ def undone_in(swept: SweptJob, entries: Mapping[str, Entry]) -> dict[str, int | 
         if entry is None:
             continue
         # A host's copy of the same content may have another time.
-        is_copy = not swept.is_beside_kernel and state.startswith(f"{entry.size_bytes} ")
+        is_copy = state.startswith(f"{entry.size_bytes} ")
         is_same = entry.state == state or (entry.is_file and is_copy)
         if (is_same and entry.is_file) or (size_bytes is None and (is_same or is_vacant(entry.state))):
             undone[name] = size_bytes

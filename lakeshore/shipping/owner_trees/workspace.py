@@ -133,7 +133,7 @@ class TreeWorkspace(Workspace):
         option = swept.option.copy()
         prefix = os.fsencode(f"{self._own_name}/")
         option["leftovers"] = [each | {"name": prefix + each["name"]} for each in option.get("leftovers", ())]
-        return dataclasses.replace(swept, option=option, is_beside_kernel=False, note=self._note_short)
+        return dataclasses.replace(swept, option=option, note=self._note_short)
 
     def _note_short(self, text: str) -> None:
         """Write a note of a sweep, with names that are relative to the job's directory."""

@@ -22,6 +22,8 @@ VARIABLE = "LAKESHORE_CHILD_REPORTS"
 """The environment variable with the path of the reports. That file exists only while a cell runs."""
 SCRIPT = "LAKESHORE_CHILD_SCRIPT"
 """The environment variable with a further file to run, by which a kernel on a host sends files."""
+FILES = "LAKESHORE_JOB_FILES"
+"""See `lakeshore.job_files.programs`."""
 _LISTINGS = ("os.listdir", "os.scandir")
 _FLAGS = {"sqlite3.connect": "database", "os.mkdir": "mkdir", "os.remove": "remove", "os.rmdir": "remove"}
 _EVENTS = frozenset({"open", "os.rename", *_LISTINGS, *_FLAGS})
@@ -48,8 +50,11 @@ class Reporter:
         """Report an audit event."""
         if event not in _EVENTS or self._is_opening:
             return
-        try:  # noqa: SIM105 - importing `contextlib` would slow down every program
-            self._take(event, arguments, sys._getframe(1).f_globals.get("__name__", ""))
+        try:
+            caller = sys._getframe(1)
+            while "_files." in caller.f_globals.get("__name__", "") and caller.f_back:  # the job's view
+                caller = caller.f_back
+            self._take(event, arguments, caller.f_globals.get("__name__", ""))
         except Exception:  # noqa: BLE001, S110 - the program's own call must not fail
             pass
 
@@ -101,7 +106,7 @@ class Reporter:
 
         def look(path: Any, *args: Any, **kwargs: Any) -> bool:
             exists = original(path, *args, **kwargs)
-            try:  # noqa: SIM105 - as above
+            try:  # noqa: SIM105 - importing `contextlib` would slow down every program
                 self.report_path("exists" if exists else "look", path)
             except Exception:  # noqa: BLE001, S110 - as above
                 pass
@@ -124,6 +129,10 @@ def _start() -> None:
 
         script = sys.modules["_lakeshore_script"] = type(sys)("_lakeshore_script")
         SourceFileLoader(script.__name__, os.environ[SCRIPT]).exec_module(script)
+    if FILES in os.environ and sys.version_info >= (3, 8):
+        package = sys.modules["_lakeshore_files"] = type(sys)("_lakeshore_files")
+        package.__path__ = [os.path.join(os.path.dirname(os.path.dirname(own)), "job_files")]  # noqa: PTH118
+        __import__("_lakeshore_files.patches", fromlist=["start"]).start()
     this = sys.modules.pop(__name__)
     try:
         __import__(__name__)  # the environment's own module of this name, which this one hides

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -10,6 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from lakeshore import settings
 from lakeshore.errors import TransportError
+from lakeshore.job_files import journal
+from lakeshore.planes.place import working_folder
 from lakeshore.wire.notice import KIND as NOTICE
 from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.outcome import Done, Failed, failed
@@ -80,28 +83,34 @@ class Folders:
             raise
 
     def _call_here(self, mount: Mount | None) -> Done | Failed:
-        """Call the function in the working directory, of which a job of a sweep gets its own version."""
+        """Call the function in the working directory."""
         rules, cfg = self._state.rules, self._state.envelope.cfg
         if self._state.claimed.owner is not None and self._state.envelope.fn.get("kind") != NOTICE:
             if not rules.is_child:
                 self._state.note(_SHARED_PROCESS)
             elif rules.job_folders and (displacement := job_folder.displacement_of(self._state.envelope)):
                 return self._call_displaced(mount, displacement)
-            elif rules.job_folders and "files" in cfg and self._state.claimed.fence == 1 and not rules.rank:
-                from lakeshore.worker.running.edited_inputs import note_edited_inputs  # it loads shipping
-
-                note_edited_inputs(self._state)
         if rules.job_folders and "process" in cfg and (refusal := self._refusal_of_cell()):
             return refusal
         if rules.job_folders and (note := job_folder.why_elsewhere(self._state.envelope)):
             self._state.note(note)
-        swept = self._swept()
-        if swept is None:
-            return self._call(mount, None)
-        from lakeshore.shipping.own_folders.running import own_folder, tree_for
+        return self._call_viewing(mount, None)
 
-        with own_folder(swept, tree_for(swept, settings.read().home)):
-            return self._call(mount, None)
+    def _call_viewing(self, mount: Mount | None, relocate: MoveCall | None) -> Done | Failed:
+        """Call a job of the magics with its view of the files. Any other may write them unseen."""
+        state = self._state
+        has_view = "record" in state.envelope.cfg or "own_folder" in state.envelope.cfg
+        if has_view and state.rules.is_child and state.rules.allow_pickled and working_folder():
+            from lakeshore.worker.running.project_view import following  # a plain call does without it
+
+            with following(state, self._uploads.outputs.is_key):
+                return self._call(mount, relocate)
+        started_at = time.time()
+        try:
+            return self._call(mount, relocate)
+        finally:
+            if not str(state.envelope.fn.get("module")).startswith("lakeshore.kernel"):  # that is the user
+                journal.note_unseen(f"{settings.home()}/{journal.FOLDER}", started_at)
 
     def _refusal_of_cell(self) -> Failed | None:
         state = self._state
@@ -157,7 +166,7 @@ class Folders:
 
         job = self._hosted_job(mount, origin["folder"], is_in_users_folder=origin["directory"] is not None)
         with workspace(job) as relocate:
-            return self._call(mount, relocate)
+            return (self._call_viewing if job.swept is None else self._call)(mount, relocate)
 
     def _hosted_job(self, mount: Mount | None, folder: str, *, is_in_users_folder: bool = False) -> HostedJob:
         from lakeshore.shipping.workspace import HostedJob
@@ -200,7 +209,6 @@ class Folders:
             id=self._state.claimed.id,
             option=cfg["own_folder"],
             members=Members.of(self._state.envelope),
-            is_beside_kernel=job_folder.folder_of(cfg) == str(Path.cwd()),
             note=self._state.note,
             report=self._report,
             is_forked=self._state.is_forked,

@@ -44,7 +44,7 @@ class Sweep:
         """Run a function as an attempt of a job. Return the job's directory and the function's result."""
         option = {"area": None, "store": None, "leftovers": []}
         id = self.members.ids()[number]
-        swept = SweptJob(id, option, self.members, False, self.notes.append, repr, bool)
+        swept = SweptJob(id, option, self.members, self.notes.append, repr, bool)
 
         def attempt():
             tree = tree_for(swept, self.home)

@@ -35,7 +35,7 @@ def sweep(tmp_path, monkeypatch):
     file = tmp_path / "cell.py"
 
     def run(n, id):
-        swept = SweptJob(id, {"area": None, "store": None, "leftovers": []}, members, False, repr, repr, bool)
+        swept = SweptJob(id, {"leftovers": []}, members, repr, repr, bool)
         tree = tree_for(swept, tmp_path / "home")
         with own_folder(swept, tree), reporting_looks():
             exec(compile(file.read_text(), file, "exec"), {"__name__": "__main__", "n": n})
