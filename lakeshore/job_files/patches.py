@@ -142,9 +142,15 @@ def _open(view: View, original: Any, file: Any, mode: str = "r", *args: Any, **k
         _thread.opening = outer
 
 
+def _open_descriptor(view: View, original: Any, path: Any, flags: int, *args: Any, **keywords: Any) -> Any:
+    key = None if flags & (_WRITING | os.O_CREAT) else _key(view, path)
+    target = path if key is None or ask(os.path.isdir, key) else _target(view, key, flags, path)
+    return original(target, flags, *args, **keywords)
+
+
 def _open_real(name: Any, flags: int) -> int:
     with _State.quiet():  # without the lock, since a pipe waits for its other end
-        return os.open(name, flags, 0o666)
+        return int(getattr(os.open, "__wrapped__", os.open)(name, flags, 0o666))
 
 
 def _open_code(view: View, original: Any, path: Any) -> Any:
@@ -367,7 +373,10 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
                 ask(view.add, "change", path, continues=True)
     elif args[0] != _thread.opening and (path := _key(view, args[0])):
         caller = getattr(sys._getframe().f_back, "f_globals", {})
-        if caller.get("__name__") != "zipimport":  # `runpy` tries a script as an archive
+        # `runpy` tries a script as an archive.
+        if not str(caller.get("__name__")).startswith(
+            ("zipimport", "lakeshore.base.", "lakeshore.tracking.")
+        ):
             _check_open(view, path, args[2], is_buffered=args[1] is not None)
 
 
@@ -405,6 +414,7 @@ _RULES: dict[str, Callable[..., Any]] = {
     **dict.fromkeys(("builtins:open", "io:open", "tokenize:_builtin_open"), _open),
     **dict.fromkeys(("bz2:_builtin_open", "tarfile:bltn_open"), _open),
     "IPython.core.interactiveshell:io_open": _open,
+    "os:open": _open_descriptor,
     "io:open_code": _open_code,
     "importlib.machinery:SourceFileLoader.get_code": _get_code,
     **dict.fromkeys(("os:stat", "os:lstat", "os:access", "os:listxattr", "os:getxattr"), _look),

@@ -1,4 +1,4 @@
-"""A job reads the project as it was submitted, sees what earlier jobs have written, and keeps its own files."""
+"""A job reads the project as it was submitted, sees the files of earlier jobs, and keeps its own."""
 
 import contextlib
 import importlib.util
@@ -15,7 +15,7 @@ TOOLS = """
 import ctypes, glob, json, os, runpy, shutil, subprocess, sys, time
 from pathlib import Path
 def python(*words, **options):
-    return subprocess.run([sys.executable, *words], check=True, stdout=-1, text=True, **options).stdout.strip()
+    return subprocess.check_output([sys.executable, *words], text=True, **options).strip()
 def shell(line):
     return subprocess.run(line, shell=True, check=True, stdout=-1, text=True).stdout.strip()
 def write_in_c(name, text):
@@ -215,10 +215,14 @@ def add(me, gate):
 
 
 STEPS = """
-def steps(plan, *earlier):
+def steps(plan):
     ways = READ | {"cat": lambda name: shell(f"cat {name}")}
     writers = WRITE | {"c": write_in_c}
-    return [ways[way](name) if text is None else writers[way](name, text) and None or None for way, name, text in plan]
+    read = []
+    for way, name, text in plan:
+        read += [ways[way](name)] if text is None else []
+        text is None or writers[way](name, text)
+    return read
 """
 
 
@@ -253,7 +257,6 @@ def test_each_job_is_like_a_plain_call_at_its_submission_or_fails_clearly(reques
                     *["c"] * (name == "a.json" and workers == "one"),
                 ]
                 plan.append((choose.choice(ways), name, plain[name]))
-                reads.append(None)
                 writers.setdefault(name, set()).add(f"job{n}")
         flags = "".join(f" --after-any {each}" for each in sorted(after - {f"job{n}"}))
         notebook.submit(f"steps({plan!r})", f"job{n}", flags=f"-q{flags}")
