@@ -62,9 +62,9 @@ def within_allocation(variables: dict[str, str]) -> dict[str, str]:
 
     It would name the logs after the allocation, and wait for tasks. See `SLURMEnvironment.detect`.
     """
-    has_tasks = "SLURM_NTASKS_PER_NODE" in variables and variables.get("SLURM_NTASKS", "1") != "1"
-    if has_tasks and "SLURM_STEP_ID" not in variables:
-        # They are for the job's own srun, which would pass the name on. It also reads SLURM_NPROCS.
+    n_tasks = variables.get("SLURM_NTASKS") or variables.get("SLURM_NPROCS", "1")  # srun reads both
+    if n_tasks != "1" and "SLURM_NTASKS_PER_NODE" in variables and "SLURM_STEP_ID" not in variables:
+        # These tasks are for the job's own srun, which would pass the name on to them.
         return {name: value for name, value in variables.items() if name != "SLURM_NTASKS"}
     return variables | {"SLURM_JOB_NAME": "interactive"} if "SLURM_JOB_ID" in variables else variables
 
