@@ -11,11 +11,11 @@ key              content
 ``"saving"``     `SavingReport`. Written whenever it changes, and when a later attempt starts.
 ``"remembered"`` A packed value for later attempts. See `lakeshore.worker.reporting.remembered`.
 ``"storing"``    True. A cancelled job has stopped, and is storing its variables.
-``"output"``     The items of a job's log that came after it was cancelled.
+``"output"``     The items of a job's log that came after it was cancelled. Release 0.6 has also
+                 written this key without items, beside ``"replaced"``, which is ignored.
 ``"ending"``     `Ending`. Written when a cell ends.
 ``"parts"``      The bytes of the parcel that the ending lists. See `lakeshore.cells.stored`.
 ``"keys"``       `KeysReport`. Written by any job that succeeds after it has used `run.write`.
-``"replaced"``   The encoded path, size and time of each file that a call of a sweep has overwritten.
 ===============  ===================================================================================
 """
 
@@ -328,8 +328,8 @@ class StoredFacts:
         Whether those files were uploaded to a control plane.
     root, ledger : str or None
         Their root directory on the worker, and the directory with the versions of its files.
-    key_versions, replaced : dict
-        The versions of those files by key, and those of a sweep's other files by path.
+    key_versions : dict
+        The versions of those files.
     """
 
     plane: Plane
@@ -361,7 +361,6 @@ class StoredFacts:
     root: str | None = None
     ledger: str | None = None
     key_versions: dict[str, PortableVersion] = field(default_factory=dict)
-    replaced: dict[str, PortableVersion] = field(default_factory=dict)
     _parts: Any = None
     _is_storing: bool = False
     _cursor: int = -1
@@ -412,7 +411,6 @@ class StoredFacts:
         self.keys = {}
         self.more_keys = 0
         self.key_versions = {}
-        self.replaced = {}
 
     def _take(self, value: Any) -> None:
         # Many small parts are stored together, so the whole value may be an item of content.
@@ -424,8 +422,6 @@ class StoredFacts:
             self._take_workspace(value["workspace"])
         elif "keys" in value:  # before "output", which stored values of these kinds may also have
             self._take_keys(value)
-        elif "replaced" in value:  # likewise
-            self.replaced = {os.fsdecode(path): PortableVersion(*rest) for path, *rest in value["replaced"]}
         elif "hardware" in value:  # likewise
             self.hardware = value["hardware"]
         elif "modules" in value:  # likewise

@@ -37,7 +37,7 @@ from lakeshore.wire.values import load_items, load_small
 
 Frames = Sequence[tuple[int, bytes]]
 
-JOBS_AT_ONCE: Final = 400
+_JOBS_AT_ONCE: Final = 400
 """Jobs per request. A control plane accepts 1,000 journals per request, and each job has two."""
 RUNNING_FRAMES, ENDED_FRAMES = 2000, 40_000
 """The approximate number of frames that one poll reads for all running jobs and for all finished jobs."""
@@ -336,7 +336,7 @@ def _from_last_outline(reports: Frames) -> Frames:
 
 
 def _parts(jobs: list[SweepJob]) -> Iterator[list[SweepJob]]:
-    return (jobs[start : start + JOBS_AT_ONCE] for start in range(0, len(jobs), JOBS_AT_ONCE))
+    return (jobs[start : start + _JOBS_AT_ONCE] for start in range(0, len(jobs), _JOBS_AT_ONCE))
 
 
 def _text(value: Any) -> str:

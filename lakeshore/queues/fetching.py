@@ -222,7 +222,7 @@ def _check_unrecorded(row: JobRow, stored: StoredFacts, root: Path, key: str, fu
     """
     id = row["id"]
     path = root / full
-    version = stored.key_versions.get(full) or stored.replaced.get(str(path))
+    version = stored.key_versions.get(full)
     if version is not None and row["finished_at"]:
         if not Entry(full, "file", *version).is_at(path):
             raise finding.gone(id, key, path)
@@ -244,13 +244,7 @@ def _check_unrecorded(row: JobRow, stored: StoredFacts, root: Path, key: str, fu
             "%s was changed after job %s had finished, so it may not be that job's version", path, id
         )
     elif not (full in stored.keys or is_passed_on or _is_output_of_cell(stored, path)):
-        _log.warning(
-            "there is no record that job %s wrote %s, so it may be another job's version. To keep each job's "
-            "version, write to run.write(%r)",
-            id,
-            path,
-            key,
-        )
+        _log.warning("there is no record that job %s wrote %s, so it may be another job's version", id, path)
 
 
 def _is_output_of_cell(stored: StoredFacts, path: Path) -> bool:

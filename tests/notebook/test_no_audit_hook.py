@@ -22,8 +22,9 @@ def test_a_notebook_that_submits_needs_no_audit_hook(start):
     k.ok("def train(n):\n    print(n, file=open('same.txt', 'w'), flush=True)\n    return helper.stay()")
     k.ok("def move(n):\n    Path(str(n)).write_text(str(n))\n    replace(str(n), 'moved.txt')")
     for function, file in (("train", "same.txt"), ("move", "moved.txt")):
-        sweep = k.run(f"%%lakeshore submit q --wait\njobs = [{function}(n) for n in (1, 2)]")
-        assert f"2 jobs wrote the same path, {file}" in str(sweep.messages)
+        k.ok(f"%%lakeshore submit q --wait\njobs = [{function}(n) for n in (1, 2)]")
+        k.ok("first = jobs[0]", "%lakeshore fetch first")
+        assert (k.folder / file).read_text().strip() == "1"
 
     k.ok("def check():\n    return helper.stay(), putenv('A', 'a'), csv.field_size_limit()")
     assert k.literal("%%lakeshore submit -q -w 60 -r value\njob = check()", "value") == (True, None, 999)

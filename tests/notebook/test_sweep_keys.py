@@ -1,9 +1,11 @@
 """The jobs of a notebook's sweep write the same file."""
 
-import re
-
 import pytest
 from support.projects import project
+
+from lakeshore import Dispatch, wire
+from lakeshore.operations.stored import StoredFacts
+from lakeshore.planes.contract import VARIABLES_SUFFIX
 
 
 @pytest.fixture(scope="module")
@@ -13,34 +15,34 @@ def kernel(tmp_path_factory):
         kernel.ok(
             "import os\nfrom pathlib import Path\nfrom lakeshore import SyncQueue, run\nq = SyncQueue('gpu')"
         )
-        kernel.ok("%lakeshore worker start gpu --process", "%lakeshore worker start threads")
+        kernel.ok("%lakeshore worker start gpu --process")
         yield kernel
 
 
-def sweep(kernel, body, queue="gpu"):
+def sweep(kernel, body):
     lines = "".join(f"    {line}\n" for line in body.splitlines())
-    cell = f"%%lakeshore submit {queue} --wait\ndef train(lr):\n{lines}jobs = [train(lr) for lr in (1, 2, 3)]"
+    cell = f"%%lakeshore submit gpu --wait\ndef train(lr):\n{lines}jobs = [train(lr) for lr in (1, 2, 3)]"
     seen = kernel.run(cell)
     assert seen.error is None, seen.text
-    return str(seen.messages)
 
 
-@pytest.mark.parametrize("queue", ["gpu", "threads"])
-def test_the_panel_names_only_the_paths_that_the_calls_overwrite(kernel, queue):
+def test_the_calls_keep_their_keys_and_their_other_files(kernel):
     body = """run.write('model.pt').write_text(str(lr))
-Path(f'own-{lr}.txt').write_text('own')
-print(lr, file=open('all.txt', 'a'), flush=True)
-Path(f'{lr}.tmp').write_text(str(lr) * lr)
+Path(f'{lr}.tmp').write_text(str(lr))
 os.replace(f'{lr}.tmp', 'plain.pt')
 return 'model.pt'"""
-    assert "3 jobs wrote the same path, plain.pt, so" in sweep(kernel, body, queue)
-    assert kernel.value("[q.fetch(job, 'model.pt').read_text() for job in jobs]") == ["1", "2", "3"]
-    assert "is gone" in kernel.run("[q.fetch(job, 'plain.pt') for job in jobs]").error_text
+    sweep(kernel, body)
+    for name in ("model.pt", "plain.pt"):
+        assert kernel.value(f"[q.fetch(job, {name!r}).read_text() for job in jobs]") == ["1", "2", "3"]
 
 
-def test_the_panel_notices_torch_save(kernel):
-    pytest.importorskip("torch")
-    assert "the same path, weights.pt, so" in sweep(kernel, "import torch\ntorch.save(lr, 'weights.pt')")
+def test_the_report_of_replaced_files_of_release_0_6_is_ignored():
+    with Dispatch(":memory:") as plane:
+        id = plane.submit("q", b"payload", id="job")
+        for frame in wire.value_frames({"replaced": [[b"/best.pt", 1, 2]], "output": []}):
+            plane.journal_append(id + VARIABLES_SUFFIX, None, frame)
+        stored = StoredFacts.of(plane, id)
+    assert (stored.output, stored.ending) == ([], None)
 
 
 def test_only_a_udf_must_return_its_keys(kernel):
@@ -77,12 +79,12 @@ Path('out/plain.pt').write_text(str(lr))
     assert ["cell.pt is not this job's version" in note for note in notes] == [lr != latest for lr in "123"]
 
 
-def test_fetching_the_plain_file_of_a_cell_warns_only_after_another_write(kernel):
+def test_a_cell_keeps_its_plain_file_after_another_write(kernel):
     kernel.ok("%%lakeshore run cells\nPath('single.pt').write_text('cell')\njob = run.invocation_id")
     fetching = "print(q.fetch(job, 'single.pt').read_text())"
     assert kernel.run(fetching).text.strip() == "cell"
     kernel.ok("Path('single.pt').write_text('a later version')")
-    assert re.search("may (not )?be (that|another) job's version", kernel.run(fetching).text)
+    assert kernel.run(fetching).text.strip() == "cell"
 
 
 @pytest.mark.parametrize("is_held", [False, True])

@@ -42,7 +42,6 @@ from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.saving import Saving, is_cell, may_have_snapshots
 from lakeshore.operations.served_queues import advice_for_member
-from lakeshore.operations.shared_paths import SharedPaths
 from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.status import is_present, limits_text, origin_of, queue_limits
 from lakeshore.operations.stored import StoredFacts
@@ -659,7 +658,6 @@ class GroupFeed:
         self._extremes = ExtremesReader(impatient(plane))
         self._sweep = Sweep(impatient(plane), ids)
         self._wait_notes = WaitNotes(plane)
-        self._shared_paths = SharedPaths(impatient(plane))
         self._snapshot_notes = SnapshotNotes(impatient(plane), ids)
         self._display_note = DisplayNote(impatient(plane))
         self.panel = SweepState(name, rank=rank)
@@ -702,8 +700,8 @@ class GroupFeed:
         has_finished = not self._sweep.unfinished and not self._lacks_extremes
         snapshot_notes = self._snapshot_notes.notes(self.panel.jobs, has_ended=has_finished)
         self.ended = has_finished and not self._snapshot_notes.is_behind
-        notes = self._notes() + self._shared_paths.notes(self.panel.jobs, has_ended=self.ended)
-        notes += snapshot_notes + self._display_note.notes(self.panel.jobs, has_ended=self.ended)
+        notes = self._notes() + snapshot_notes
+        notes += self._display_note.notes(self.panel.jobs, has_ended=self.ended)
         changed = changed or notes != self.panel.notes
         self.panel.notes = notes
         self.news = hash(tuple((job.state, job.cursor, job.seconds(time.time())) for job in self.panel.jobs))
