@@ -48,7 +48,7 @@ def keys_of(calls: Iterable[Thunk], namespace: dict[str, Any]) -> list[str]:
     digests: dict[int, object] = {}  # the calls keep these values alive
 
     def digest(value: object) -> object:
-        if value is None or type(value) in (bool, float, str):
+        if value is None or type(value) in (bool, float) or (type(value) is str and len(value) < 1000):
             return value
         if type(value) is int:  # a probe takes some large ones for addresses
             return [hex(value)]
