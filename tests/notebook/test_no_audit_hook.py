@@ -23,7 +23,7 @@ def test_a_notebook_that_submits_needs_no_audit_hook(start):
     k.ok("def move(n):\n    Path(str(n)).write_text(str(n))\n    replace(str(n), 'moved.txt')")
     for function, file in (("train", "same.txt"), ("move", "moved.txt")):
         k.ok(f"%%lakeshore submit q --wait\njobs = [{function}(n) for n in (1, 2)]")
-        k.ok("first = jobs[0]", "%lakeshore fetch first")
+        k.ok("first = jobs[0]", f"%lakeshore fetch first {file}")
         assert (k.folder / file).read_text().strip() == "1"
 
     k.ok("def check():\n    return helper.stay(), putenv('A', 'a'), csv.field_size_limit()")

@@ -55,6 +55,7 @@ def test_submit_flags() -> None:
     switches = {
         "keep": None,
         "cell": False,
+        "failed": False,
         "resume": False,
         "wait": math.inf,
         "on_interrupt": "cancel",
