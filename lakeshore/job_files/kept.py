@@ -103,6 +103,10 @@ class Restoring:
         self.edited: list[str] = []
         self.problems: dict[str, str] = {}
 
+    def put(self, source: Path, target: Path) -> None:
+        """Replace the project's file."""
+        copying.put(source, target)
+
     def is_of_job(self, path: str) -> bool:
         """Return whether nothing is lost if the project's file is replaced."""
         self._journal.refresh()
@@ -110,7 +114,8 @@ class Restoring:
         for entry in self._journal.of_path.get(path, ()):
             if entry.job not in self._versions:
                 self._versions[entry.job] = versions_of(self._journal, entry.job)
-            if state in (self._versions[entry.job].get(path), _state(entry.before)):
+            is_original = state and state == _state(entry.before) and state[1] < entry.at * 1e9
+            if is_original or state == self._versions[entry.job].get(path):
                 return True
         return state is None
 
@@ -143,7 +148,7 @@ class Restoring:
                 if source is None:
                     Path(path).unlink(missing_ok=True)
                 else:
-                    copying.put(Path(source), Path(path))
+                    self.put(Path(source), Path(path))
             self.restored.append(path)
         except OSError as error:
             self.problems[path] = error.strerror or str(error)

@@ -143,9 +143,16 @@ def _open(view: View, original: Any, file: Any, mode: str = "r", *args: Any, **k
 
 
 def _open_descriptor(view: View, original: Any, path: Any, flags: int, *args: Any, **keywords: Any) -> Any:
-    key = None if flags & (_WRITING | os.O_CREAT) else _key(view, path)
-    target = path if key is None or ask(os.path.isdir, key) else _target(view, key, flags, path)
-    return original(target, flags, *args, **keywords)
+    key = _key(view, path)
+    if key is None or flags & os.O_EXCL or ask(os.path.isdir, key):
+        return original(path, flags, *args, **keywords)
+    # This is how locks are made, so the file keeps its inode.
+    target = _target(view, key, flags & ~os.O_TRUNC, path)
+    outer, _thread.opening = _thread.opening, path
+    try:
+        return original(target, flags, *args, **keywords)
+    finally:
+        _thread.opening = outer
 
 
 def _open_real(name: Any, flags: int) -> int:
@@ -359,7 +366,7 @@ def _move_folder(view: View, old: str | None, new: str | None, names: list[str],
 
 
 def _on_event(event: str, args: tuple[Any, ...]) -> None:
-    """Catch the calls that have passed the patches, as those of `os.open` and of a function that was kept."""
+    """Catch the calls that have passed the patches, as those of a function that a library has kept."""
     if event not in _EVENTS or _State.view is None or _thread.is_busy:
         return
     view = _State.view
@@ -377,7 +384,7 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
         if not str(caller.get("__name__")).startswith(
             ("zipimport", "lakeshore.base.", "lakeshore.tracking.")
         ):
-            _check_open(view, path, args[2], is_buffered=args[1] is not None)
+            _check_open(view, path, args[2])
 
 
 _EVENTS = frozenset(
@@ -385,13 +392,14 @@ _EVENTS = frozenset(
 )
 
 
-def _check_open(view: View, path: str, flags: int, *, is_buffered: bool) -> None:
-    if ask(os.path.isdir, path):
+def _check_open(view: View, path: str, flags: int) -> None:
+    if flags & os.O_EXCL:
+        if not ask(os.path.lexists, path):  # otherwise the call fails
+            ask(view.note_change, path, "change", may_create=False)
         return
     if flags & _WRITING:
-        # `os.open` is how locks are made, so it keeps the inode.
-        ask(view.to_write, path, flags if is_buffered else flags & ~os.O_TRUNC)
-    elif not ask(programs.has_placed, view, path):
+        ask(view.to_write, path, flags)
+    if not ask(programs.has_placed, view, path):
         raise UnclearVersion(
             f"{path} has changed since this job was submitted, and the job opens it in a way that cannot "
             "give the submitted version. Use open(), or submit the job again"

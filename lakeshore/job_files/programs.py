@@ -129,8 +129,14 @@ class _Program:
                     f"{path} has changed since this job was submitted, and only Python can read the "
                     "submitted version. Submit the job again, and leave the file as it is until it has run"
                 )
-        for path in paths(re.findall(r"(?<!>)> ?([^\s>]+)", text)):  # the shell keeps this new inode
-            view.to_write(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) if os.path.isfile(path) else None
+        appended = paths(re.findall(r">> ?([^\s>]+)", text))
+        for path in self._outputs:
+            if path in appended:
+                self._named.pop(path, None)
+                view.note_change(path, "append", may_create=False)
+            elif os.path.isfile(path) and (view.job.is_alone or os.stat(path).st_nlink > 1):
+                view.detach(path)
+                self._named[path] = status_of(path)
         if any(part[0] not in "<>" for part in parts):
             view.programs[self] = time.time()
 

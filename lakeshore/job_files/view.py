@@ -79,6 +79,8 @@ class View:
         self._roots = tuple(os.path.join(root, "") for root in job.roots)
         self._home = os.path.join(os.path.realpath(os.path.dirname(job.folder)), "")
         self._named: set[str] = set()
+        self.shared: set[str] = set()
+        """The paths for which `is_shared` has been true."""
 
     def is_shared(self, path: str) -> bool:
         """Return whether the running code collects the results of all jobs in this path."""
@@ -199,7 +201,7 @@ class View:
         version = (own or earlier or [None])[-1]
         if version is not None and not version.is_placed:
             return version, None
-        if not own and not is_recorded and any(each.kind == "append" for each in entries):
+        if not own and not is_recorded and any(each.kind == "append" or self._adds(each) for each in entries):
             return None, None  # a table with the rows of all jobs
         for entry in entries[entries.index(version) + 1 if version else 0 :]:
             if not entry.is_placed:
@@ -214,6 +216,9 @@ class View:
                 return version, entry
             version = entry
         return version, None
+
+    def _adds(self, entry: Entry) -> bool:
+        return entry.job in self.siblings and entry.kind == "write" and entry.continues
 
     def _unless_edited(self, path: str, present: os.stat_result | None, wanted: str) -> str:
         """Return `path`, or else `wanted` if the user has edited the file since it had that content."""
@@ -258,6 +263,8 @@ class View:
         if path.endswith(SUFFIXES) and os.path.islink(path):
             path = os.path.realpath(path)
         source = self.source(path)
+        if self.siblings and path in self.journal.of_path:
+            self.is_shared(path)  # only the reading statement shows that
         if source is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
         if path.endswith(SUFFIXES) or len(self.seen) < 4096 or path in self.journal.of_path:
@@ -300,33 +307,53 @@ class View:
         if os.path.islink(path):
             path = os.path.realpath(path)
         with self.journal.locked():
-            place, present = self.place_of(path), status_of(path)
+            place, present, own = self.place_of(path), status_of(path), self.own(path)
             if not self._may_write(path, present) or (place is None and not flags & os.O_CREAT):
                 return path  # the call fails, or the file is a pipe
             if flags & os.O_EXCL and place is not None:
                 return place
-            own = self.own(path)
             is_mine = is_same(present, status_of(own))
+            is_for_all = _LOCK.search(os.path.basename(path)) or self.is_key(path)
             if flags & os.O_APPEND and (place != own or is_mine or has_content(path, own, or_more=True)):
                 self.note_change(path, "append")
                 return path
-            is_whole = flags & os.O_TRUNC and not (_LOCK.search(os.path.basename(path)) or self.is_key(path))
-            if not is_whole and (is_mine or place == path or (place is None and present is None)):
-                self.note_change(path, "change", may_create=not flags & os.O_EXCL)
-                return path
+            if is_for_all or not flags & os.O_TRUNC:
+                adds = self.job.is_alone and self.is_shared(path)
+                is_ours = place == path and (adds or not (present and self.job.is_alone))
+                if is_for_all or is_mine or is_ours or not (place or present):
+                    self.note_change(path, "append" if adds else "change", may_create=not flags & os.O_EXCL)
+                    return path
+                if place == own:
+                    return own
+                if place is not None:  # the project keeps its file, which the notebook may have mapped
+                    self._copy_to_own(path)
+                    self.add("write", path, is_placed=False, before=self._keep_previous(path, present))
+                    return own
             entries = self.journal.of_path.get(path)
-            if (is_mine and entries and entries[-1].job == self.job.id) or (place == own and not is_whole):
+            if is_mine and entries and entries[-1].job == self.job.id and not self.shared & {path}:
                 return own
             self._clear(own)
-            if place is None or is_whole:
-                open(own, "xb").close()
-            else:
-                shutil.copyfile(self.to_read(path), own)
+            open(own, "xb").close()
             if present is not None:
                 with contextlib.suppress(OSError):  # a private file stays private
                     os.chmod(own, stat.S_IMODE(present.st_mode))
                     os.chown(own, -1, present.st_gid)
             return own if self.replace(path) else path
+
+    def _copy_to_own(self, path: str) -> None:
+        source = self.to_read(path)
+        self._clear(self.own(path))
+        shutil.copy2(source, self.own(path))
+
+    def detach(self, path: str) -> None:
+        """Give the project's file a new inode, since a program may overwrite it in place."""
+        present = status_of(path)
+        if present and stat.S_ISREG(present.st_mode) and not is_same(present, status_of(self.own(path))):
+            with self.journal.locked(), contextlib.suppress(OSError):
+                self._clear(self.own(path))
+                shutil.copy2(path, self.own(path))
+                self.add("write", path, before=self._keep_previous(path, present))
+                self.put(self.own(path), path)
 
     def _may_write(self, path: str, present: os.stat_result | None) -> bool:
         folder = os.path.dirname(path)
@@ -411,7 +438,7 @@ class View:
         if present is not None and self.seen.get(path, ()) is None:  # it would undo an edit that it lacks
             self.add("write", path, is_placed=False)
             return True
-        continues = present is not None and self.seen.pop(path, None) == version_of(present)
+        continues = self._continues(path, present)
         self.add("write", path, continues=continues, before=self._keep_previous(path, present))
         try:
             self.put(own, path)
@@ -419,6 +446,10 @@ class View:
             os.unlink(own)
             return False
         return True
+
+    def _continues(self, path: str, present: os.stat_result | None) -> bool:
+        has_read = present is not None and self.seen.pop(path, None) == version_of(present)
+        return has_read and (path in self.shared or not self.job.is_alone)
 
     def put(self, source: str, path: str) -> None:
         """Make `path` a hard link to `source`, in one step."""
@@ -435,12 +466,12 @@ class View:
             if place is None:
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
             is_placed = place == path or is_same(present, status_of(place))
-            is_file = present is not None and not stat.S_ISDIR(present.st_mode)
-            # Otherwise a job could not free the disk.
-            before = self._keep_previous(path, present) if self.job.is_alone and is_file else UNKNOWN
+            before = UNKNOWN
+            if self.job.is_alone:  # any other job must be able to free the disk
+                before = self.job.folder if os.path.isdir(path) else self._keep_previous(path, present)
             yield is_placed
             if self.job.is_alone or path in self.journal.of_path or path.endswith(SUFFIXES):
-                self.add("remove", path, is_placed=is_placed, before=before)
+                self.add("remove", path, is_placed=not os.path.lexists(path), before=before)
                 with contextlib.suppress(OSError):
                     os.unlink(self.own(path))
             self.seen.pop(path, None)
@@ -462,7 +493,7 @@ class View:
             shutil.move(source, own)
             self.add("write", path, is_placed=False)
         else:
-            continues = present is not None and self.seen.pop(path, None) == version_of(present)
+            continues = self._continues(path, present)
             self.add("write", path, continues=continues, before=self._keep_previous(path, present))
             rename()
             self._link_own(path)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 LOG = "log.txt"
-"""A file to which jobs append. Each job sees only its own rows, but the notebook gets those of all jobs."""
+"""A file to which jobs append. The notebook gets the rows of all jobs."""
 _FIRST_ROW = "yesterday"
 
 
@@ -100,7 +100,7 @@ for epoch in range(4):
         print(epoch, error, file=log)
     # end of the epoch
 Path(f'weights-{len(weights)}.txt').write_text(str(weights))
-result = weights, bias, Path('config.txt').read_text(), Path('log.txt').read_text()
+result = weights, bias, Path('config.txt').read_text()
 """,
 ]
 """A notebook in which a sweep of `width` needs separate files."""

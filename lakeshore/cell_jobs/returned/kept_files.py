@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
 from pathlib import Path
 
+from lakeshore.base import copying
 from lakeshore.base.text import some
 from lakeshore.job_files import kept
 from lakeshore.job_files.journal import UNKNOWN, Entry, Journal
@@ -15,6 +17,19 @@ from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.host_files import OwnFiles
 from lakeshore.planes.live_requests import matches
 from lakeshore.shipping.returned import free_name, names_by_reason
+from lakeshore.tracking.stamps import identity_of, open_files
+
+
+class _Restoring(kept.Restoring):
+    def put(self, source: Path, target: Path) -> None:
+        """Replace a file, or else overwrite it if the notebook has mapped it or logs to it."""
+        descriptor = self._in_use.get(identity_of(str(target)) or (0, 0))
+        if descriptor is None or not copying.overwrite(source, target, descriptor):
+            super().put(source, target)
+
+    @functools.cached_property
+    def _in_use(self) -> Mapping[tuple[int, int], int]:
+        return open_files()
 
 
 def _names(paths: Iterable[str]) -> list[str]:
@@ -44,7 +59,7 @@ def fetch(ids: list[str], patterns: list[str], *, force: bool) -> Iterator[str]:
         if not any(matches(name, pattern) for name in names.values()):
             known = some(sorted(names.values())) or "none"
             raise KeyNotFound(f"{subject} wrote no file that matches {pattern!r}. Files written: {known}.")
-    files = kept.Restoring(journal, (lambda path: path.rename(free_name(path))) if force else None)
+    files = _Restoring(journal, (lambda path: path.rename(free_name(path))) if force else None)
     collecting = []
     for path, name in sorted(names.items()):
         id, state = versions[path]
@@ -81,7 +96,7 @@ def of_grid(stored: StoredFacts, *, load: bool) -> OwnFiles:
     if job is None:
         return OwnFiles(notes=["the job's own files have been deleted"], is_gone=True)
     journal.refresh()
-    files, found = kept.Restoring(journal), OwnFiles()
+    files, found = _Restoring(journal), OwnFiles()
     versions = kept.versions_of(journal, job.id)
     of_grid = {job.id, *job.siblings}
     for path, all_entries in sorted(journal.of_path.items()):

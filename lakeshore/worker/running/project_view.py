@@ -44,7 +44,6 @@ class _View(View):
         self._state, self._is_key = state, is_key
         self._announced: set[str] = set()
         self._at_start: set[str] | None = None
-        self.shared: set[str] = set()
 
     @functools.cached_property
     def _code(self) -> str:
@@ -68,10 +67,13 @@ class _View(View):
         """Return whether the running code adds a result to the file, or numbers its run."""
         from lakeshore.shipping.own_folders import appends, callers, intentions  # only sweeps need them
 
+        if path.endswith((".csv", ".tsv", ".jsonl", ".ndjson")) and self.siblings:
+            self.shared.add(path)
+        is_numbered = path[-1].isdigit() or Path(path).stem[-1:].isdigit() or Path(path).is_dir()
         for caller in () if path in self.shared else callers.callers():
             site = caller.site if caller.is_users else None
             collects = site and path.endswith(appends.RESULTS) and intentions.collects(site)
-            counts = site and (intentions.probes(site) or intentions.counts(site))
+            counts = site and is_numbered and (intentions.probes(site) or intentions.counts(site))
             if collects or counts or str(caller.namespace.get("__name__")).startswith(LISTS_RUNS):
                 self.shared.add(path)
         return path in self.shared
