@@ -21,6 +21,7 @@ from lakeshore.functions.project.bundle import Bundle
 from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.functions.project.locations import Locations
 from lakeshore.functions.project.module_versions import edited_versions
+from lakeshore.job_files.patches import is_recorded
 from lakeshore.shipping.job_imports import show_source
 from lakeshore.shipping.moved_values import moved_code
 from lakeshore.shipping.sent_versions import SentLoader
@@ -82,7 +83,8 @@ class SubmittedModules:
         """Return the modules that were not sent, and that this process has imported from a later edit."""
         names = {*loaded_own_modules(), *loaded_editable_modules()} - self.bundle.modules.keys()
         files = {name: location_of(sys.modules[name]).file for name in sorted(names)}
-        return [name for name, file in files.items() if file and modified_at(Path(file), 0.0) > at]
+        edited = (name for name, file in files.items() if file and modified_at(Path(file), 0.0) > at)
+        return [name for name in edited if not is_recorded(files[name] or "")]
 
     @contextlib.contextmanager
     def importing(self, first: Sequence[str], last: Sequence[str]) -> Iterator[None]:

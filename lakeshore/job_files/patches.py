@@ -42,24 +42,33 @@ class _State:
 _thread = _Thread()
 
 
-def ask(question: Callable[..., Any], *args: Any, **keywords: Any) -> Any:
-    """Call a function that needs the real files."""
+@contextlib.contextmanager
+def real_files() -> Iterator[None]:
+    """Let this thread use the project's files as they are."""
     was_busy = _thread.is_busy
-    with _State.lock, _State.quiet():
-        try:
-            _thread.is_busy = True
-            return question(*args, **keywords)
-        finally:
-            _thread.is_busy = was_busy
+    try:
+        _thread.is_busy = True
+        yield
+    finally:
+        _thread.is_busy = was_busy
+
+
+def ask(question: Callable[..., Any], *args: Any, **keywords: Any) -> Any:
+    """Call a method of the view, or another function that needs the real files."""
+    with _State.lock, _State.quiet(), real_files():
+        return question(*args, **keywords)
+
+
+def is_recorded(file: str) -> bool:
+    """Return whether the running job reads a file as it was submitted."""
+    view = _State.view
+    return view is not None and bool(ask(lambda: os.path.realpath(file) in view.recorded))
 
 
 def _aloud(event: str, *args: Any) -> None:
     """Tell the other observers of a change that the view is about to make quietly."""
-    _thread.is_busy = True
-    try:
+    with real_files():
         sys.audit(event, *args)
-    finally:
-        _thread.is_busy = False
 
 
 def _key(view: View, given: Any) -> str | None:
@@ -428,9 +437,10 @@ _RULES: dict[str, Callable[..., Any]] = {
     **dict.fromkeys(("os:stat", "os:lstat", "os:access", "os:listxattr", "os:getxattr"), _look),
     **dict.fromkeys(("os:chmod", "os:utime", "os:truncate"), _adjust),
     **dict.fromkeys(("os:listdir", "os:scandir"), _list),
-    **dict.fromkeys(("os:remove", "os:unlink", "os:rmdir"), _remove),
-    **dict.fromkeys(("os:rename", "os:replace"), _rename),
-    "os:mkdir": _mkdir,
+    # A notebook's ``from os import replace`` arrives as a function of `posix`.
+    **{f"{at}:{name}": _remove for at in ("os", "posix") for name in ("remove", "unlink", "rmdir")},
+    **{f"{at}:{name}": _rename for at in ("os", "posix") for name in ("rename", "replace")},
+    **dict.fromkeys(("os:mkdir", "posix:mkdir"), _mkdir),
     "os:system": functools.partial(programs.system, ask),
     "IPython.core.interactiveshell:system": functools.partial(programs.system, ask),
     "subprocess:Popen._execute_child": functools.partial(programs.execute, ask),

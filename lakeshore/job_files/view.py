@@ -22,7 +22,10 @@ SUFFIXES = (
     ".properties", ".j2", ".jinja", ".jinja2", ".tmpl", ".prompt", ".json", ".txt", ".xml",
 )  # fmt: skip
 """The names of sources and configuration files, which are recorded with a job."""
-_NOT_OF_PROJECT = re.compile(r"[/\\](\.|__pycache__|site-packages|node_modules)")
+_NOT_OF_PROJECT = re.compile(
+    r"[/\\](\.|__pycache__|site-packages|node_modules)|\.(db|sqlite3?|duckdb|mdb)(-\w+|\.wal)?[/\\]$"
+)
+"""What all jobs use as it is. A database has its own locks, and the rows of all jobs."""
 _LOCK = re.compile(r"(^|[^a-z])(lock|lck|pid|mutex)[^/\\]*$", re.IGNORECASE)
 """Processes exclude each other through such a file only while they have the same inode."""
 
@@ -149,7 +152,7 @@ class View:
         """Return the file with the job's version, which is normally `path`. None means that it has none."""
         self.journal.refresh()
         is_recorded = path.endswith(SUFFIXES) and path in self.recorded
-        if not is_recorded and path not in self.journal.of_path:
+        if (not is_recorded and path not in self.journal.of_path) or self.is_key(path):
             return path
         present = status_of(path)
         self.journal.refresh()  # a writer adds its entry first, so this has the one for `present`
@@ -327,7 +330,7 @@ class View:
                     return own
                 if place is not None:  # the project keeps its file, which the notebook may have mapped
                     self._copy_to_own(path)
-                    self.add("write", path, is_placed=False, before=self._keep_previous(path, present))
+                    self.add("write", path, is_placed=False, before=path)
                     return own
             entries = self.journal.of_path.get(path)
             if is_mine and entries and entries[-1].job == self.job.id and not self.shared & {path}:

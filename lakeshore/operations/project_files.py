@@ -19,7 +19,7 @@ from lakeshore.analysis.editable import roots_of
 from lakeshore.base.file_version import FileVersion
 from lakeshore.errors import TransportError
 from lakeshore.job_files.view import SUFFIXES
-from lakeshore.shipping.credentials import is_credential
+from lakeshore.shipping.credentials import is_credential, may_be_credential
 
 ALSO_OF_DATA: Final = (".json", ".txt", ".xml")
 FILE_BYTES: Final = 256 * 1024
@@ -136,7 +136,8 @@ class ProjectFiles:
     def _add(self, path: str, most_bytes: int) -> None:
         if self._n_bytes > 2 * MOST_BYTES:
             return
-        if path in self._seen or (not path.endswith(".py") and is_credential(path.rpartition(os.sep)[2])):
+        name = path.rpartition(os.sep)[2]
+        if path in self._seen or (may_be_credential if name.endswith(".txt") else is_credential)(name):
             return
         try:
             status = os.stat(path)  # noqa: PTH116 - twice as fast

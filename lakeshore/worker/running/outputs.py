@@ -71,8 +71,11 @@ class JobOutputs:
     @contextlib.contextmanager
     def _or_unprotected(self) -> Iterator[None]:
         """Let the job continue if the ledger is another user's, or its file system has no locks."""
+        from lakeshore.job_files.patches import real_files  # like the ledger, it is rarely needed
+
         try:
-            yield
+            with real_files():
+                yield
         except OSError as exc:
             if not self._has_warned:
                 self._has_warned = True

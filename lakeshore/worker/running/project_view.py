@@ -214,7 +214,7 @@ def _job_of(state: RunState, undo: contextlib.ExitStack) -> Job:
     if is_near and os.access(file, os.R_OK) and os.access(Path(file).parents[1], os.W_OK):
         home = Path(file).parents[1]  # the submitter's, where `fetch` looks
         roots += [record["root"]] if "root" in record else []
-    elif "files" in cfg and state.claimed.owner is not None:
+    elif "files" in cfg and (state.claimed.owner is not None or not is_near):
         import tempfile
 
         file = _sent_record(state, Path(undo.enter_context(tempfile.TemporaryDirectory())))
