@@ -60,7 +60,9 @@ def code_changes(jobs: Sequence[SweepJob], *, with_files: bool = False) -> list[
         lines = _changed_lines(jobs[before], jobs[after])
         if old and new:
             if with_files and old.get("file") != new.get("file"):
-                lines += _changed_files(str(old.get("file")), str(new.get("file")))
+                since = at if isinstance(at := old.get("at"), float) else 0.0
+                ids = frozenset({jobs[before].id, jobs[after].id})
+                lines += _changed_files(str(old.get("file")), str(new.get("file")), since, ids)
             lines += _changed_versions(old, new)
         if lines:
             changes.append(CodeChange(before, after, lines))
@@ -91,15 +93,17 @@ def _changed_versions(old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterato
 
 
 @lru_cache(maxsize=_CACHED)
-def _changed_files(before: str, after: str) -> tuple[Line, ...]:
-    """Return the differences between two manifests. Data and other new files are often just outputs."""
+def _changed_files(before: str, after: str, since: float, ids: frozenset[str]) -> tuple[Line, ...]:
+    """Return the differences between the manifests of two jobs, without their outputs and other new data."""
     old, new = records.files_of({"file": before}), records.files_of({"file": after})
     if old is None or new is None:
         return (Line("gap", "# the project differs, but its recorded files are not on this machine"),)
     names = [name for name in {*old, *new} if old.get(name) != new.get(name)]
     names = [name for name in names if name.endswith(".py") or (name in old and name in new)]
+    writers = records.writers_since({"file": after}, since) if names else {}
+    names = [name for name in names if ids.isdisjoint(writers.get(name, ()))]
     names.sort(key=lambda name: (name.endswith(ALSO_OF_DATA), name not in old, name))
-    shown = names[:_MOST_FILES]
+    shown = [name for name in names if name not in writers][:_MOST_FILES]
     lines: list[Line] = []
     for name in shown:
         texts = (
@@ -107,7 +111,7 @@ def _changed_files(before: str, after: str) -> tuple[Line, ...]:
         )
         found = _difference(*texts, name)
         lines += [Line("gap", _shown(f"# {name}:")), *found] if found else []
-    if others := names[_MOST_FILES:]:
+    if others := [name for name in names if name not in shown]:
         lines.append(Line("gap", _shown(f"# also changed: {some(others)}")))
     return tuple(lines)
 

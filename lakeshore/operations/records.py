@@ -25,6 +25,7 @@ from lakeshore.base.posix import read_file
 from lakeshore.base.text import plural, some
 from lakeshore.errors import LakeshoreError
 from lakeshore.job_files.journal import FOLDER
+from lakeshore.job_files.kept import journal_here
 from lakeshore.operations.project_files import ProjectFiles
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
@@ -212,10 +213,22 @@ def files_of(record: object) -> dict[str, str] | None:
     if (manifest := manifest_of(record)) is None:
         return None
     digests = {path: digest for path, (digest, *_) in manifest["files"].items()} | manifest["imported"]
-    return {name_in(manifest, path): digest for path, digest in digests.items()}
+    return {_name_in(manifest, path): digest for path, digest in digests.items()}
 
 
-def name_in(manifest: Manifest, path: str) -> str:
+def writers_since(record: object, at: float) -> dict[str, set[str]]:
+    """Return the jobs of this machine that have written each file since a time, by its key in `files_of`."""
+    manifest, journal = manifest_of(record), journal_here(at)
+    journal.refresh()
+    entries = journal.of_path.items()
+    return (
+        {_name_in(manifest, path): {each.job for each in found} for path, found in entries}
+        if manifest
+        else {}
+    )
+
+
+def _name_in(manifest: Manifest, path: str) -> str:
     """Return the key of `files_of` for an absolute path."""
     root = manifest["root"].rstrip(os.sep) + os.sep
     name = path.removeprefix(root) if path.startswith(root) else OUTSIDE + os.path.splitdrive(path)[1]

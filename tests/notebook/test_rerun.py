@@ -23,6 +23,14 @@ def fit(lr):
     import numpy
     return lr * {factor}, json.load(open("configs/a.json"))["seed"], random.random()
 """
+RESUMING = """
+def train():
+    epoch = 1 + (int(open("last.ckpt").read()) if os.path.exists("last.ckpt") else 0)
+    for name in ("last.ckpt", "metrics.json"):
+        with open(name, "w") as file:
+            file.write(str(epoch))
+    return epoch
+"""
 
 
 @pytest.fixture(scope="module")
@@ -59,10 +67,7 @@ def test_an_edit_is_explained_and_a_sweep_is_repeated(notebook):
     assert f"numpy {numpy.__version__}" in details and "random state of" in details
 
     notebook.ok("again = %lakeshore rerun paper --text", "one = q.rerun(again[1])")
-    assert [(each[0], each[2]) for each in notebook.result("again")] == [
-        (each[0], each[2]) for each in results
-    ]
-    assert notebook.result("one")[2] == results[1][2]
+    assert notebook.result("again") == results and notebook.result("one") == results[1]
     assert f"rerun of {notebook.kernel.value('old')}" in shown(notebook, "show one")
 
     notebook.ok("%lakeshore fetch old --project ../copy")
@@ -147,3 +152,13 @@ def test_the_api_repeats_a_plain_call_and_a_payload():
     for _ in range(2):
         run_worker(q, once=True)
     assert q.result(again["id"]) == 8
+
+
+def test_a_rerun_finds_the_same_checkpoint_and_outputs_are_not_compared(notebook):
+    notebook.enter({"metrics.json": "0"}, RESUMING)
+    assert [notebook.call("train()") for _ in range(2)] == [1, 2]
+    notebook.ok("second = job")
+    assert notebook.call("train()") == 3
+    assert "changed from" not in shown(notebook, "compare second job --text")
+    notebook.ok("again = %lakeshore rerun second --text")
+    assert notebook.result("again") == 2
