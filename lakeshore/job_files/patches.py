@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import functools
+import importlib.util
 import io
 import json
 import os
@@ -499,6 +500,19 @@ class _Installer:
         return spec
 
 
+class _RemovedModules:
+    """Finds the modules that only the job still has. Python's own finder lists the real directories."""
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        """Return how to import such a module, or None."""
+        for folder in (each for each in path or sys.path if type(each) is str):
+            stem = os.path.join(folder, name.rpartition(".")[2])
+            for file in (os.path.join(stem, "__init__.py"), stem + ".py"):
+                if _State.view and _key(_State.view, file) and os.path.isfile(file):
+                    return importlib.util.spec_from_file_location(name, file)
+        return None
+
+
 def _restore(owner: Any, name: str, original: Any, replacement: Any) -> None:
     if vars(owner).get(name) is replacement:  # otherwise it stays inside another patch
         setattr(owner, name, original)
@@ -521,8 +535,9 @@ def install(
     # Otherwise `rmtree` names its files relative to descriptors.
     installer.set(shutil, "_use_fd_functions", False)
     installer.set(shutil, "_rmtree_impl", getattr(shutil, "_rmtree_unsafe", None))
-    sys.meta_path.insert(0, installer)
-    undo.callback(lambda: installer in sys.meta_path and sys.meta_path.remove(installer))
+    for place, finder in ((len(sys.meta_path), _RemovedModules()), (0, installer)):
+        sys.meta_path.insert(place, finder)
+        undo.callback(lambda each=finder: each in sys.meta_path and sys.meta_path.remove(each))
     programs.pass_on(view, undo)
     undo.callback(setattr, _State, "view", None)
     _State.view, _State.quiet = view, quiet
