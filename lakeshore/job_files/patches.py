@@ -175,11 +175,17 @@ def _open_code(view: View, original: Any, path: Any) -> Any:
 
 
 def _get_code(view: View, original: Any, loader: Any, name: str) -> Any:
-    path = _key(view, loader.path) if type(loader) is SourceFileLoader else None
-    if path is not None and ask(view.source, path) != path:
-        with open(loader.path, "rb") as file:
-            return loader.source_to_code(file.read(), loader.path)
+    path = _key(view, loader.path)
+    if path is not None and ask(view.source, path) != path:  # the cached bytecode is that of another version
+        return loader.source_to_code(loader.get_data(loader.path), loader.path)
     return original(loader, name)
+
+
+def _get_data(view: View, original: Any, loader: Any, path: Any) -> Any:
+    if _key(view, path) is None:
+        return original(loader, path)
+    with open(path, "rb") as file:
+        return file.read()
 
 
 def _native(
@@ -435,6 +441,7 @@ _RULES: dict[str, Callable[..., Any]] = {
     "os:open": _open_descriptor,
     "io:open_code": _open_code,
     "importlib.machinery:SourceFileLoader.get_code": _get_code,
+    "importlib.machinery:SourceFileLoader.get_data": _get_data,
     **dict.fromkeys(("os:stat", "os:lstat", "os:access", "os:listxattr", "os:getxattr"), _look),
     **dict.fromkeys(("os:chmod", "os:utime", "os:truncate"), _adjust),
     **dict.fromkeys(("os:listdir", "os:scandir"), _list),
