@@ -97,7 +97,7 @@ class Agent(Routes):
         app.context.workers_root = layout.folder("work")
         cluster.prepare(layout.folder("work"))
         super().__init__(app.context)
-        app.routes += self.routes() + job_file_routes(app.context)
+        app.routes += self.routes() + job_file_routes(app.context, layout)
         self._server = run.server_of(app)
         self._stops_workers = False
         self._done = threading.Event()

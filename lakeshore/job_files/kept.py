@@ -159,9 +159,11 @@ def _is_equal(path: str, other: str) -> bool:
     return is_same(status_of(path), status_of(other)) or has_content(path, other)
 
 
-def free(store: str, is_gone: Callable[[str], bool], among: Collection[str] | None = None) -> None:
+def free(
+    store: str, is_gone: Callable[[str], bool], among: Collection[str] | None = None, home: Path | None = None
+) -> None:
     """Delete the files of the jobs of one store that no longer exist, and their lines of the journal."""
-    journal = journal_here()
+    journal = journal_here() if home is None else Journal(str(home / FOLDER), 0.0)
     folders = Path(journal.folder, "jobs").glob("*") if among is None else map(journal.folder_of, among)
     freed = set()
     for folder in map(Path, folders):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable
@@ -18,6 +19,8 @@ from lakeshore.operations.summary import call_of, listed_envelope
 from lakeshore.operations.unfetched_jobs import sparing, unfetched_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, ids_of
+from lakeshore.planes.host_files import AgentFiles
+from lakeshore.planes.hosted import host_of
 from lakeshore.planes.space import KEEP_TAG, Removal, Space
 from lakeshore.planes.store_names import store_of
 from lakeshore.states import TERMINAL
@@ -80,6 +83,9 @@ def reclaim(plane: Plane, deleted: Collection[str] | None = None) -> None:
     """Free the space of jobs that have just been deleted, whose ids may be known."""
     capabilities(plane).compact()
     kept.free(store_of(plane), lambda job: plane.get(job) is None, deleted)
+    if host_of(plane).placement() is not None:
+        with contextlib.suppress(NotSupported):  # the agent of an earlier release keeps none
+            AgentFiles(plane).free()
     records.free(plane, None if deleted is None else set(deleted))
 
 

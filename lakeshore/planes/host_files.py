@@ -17,6 +17,7 @@ from lakeshore.planes.protocol import Route
 READ: Final = Route("POST", "/v1/agent/files/read", extension=True)
 CHANGED: Final = Route("POST", "/v1/agent/files/changed", extension=True)
 OWN: Final = Route("POST", "/v1/agent/files/own", extension=True)
+FREE: Final = Route("POST", "/v1/agent/files/free", extension=True)
 BATCH_BYTES: Final = 8 * 1024 * 1024
 """The most data that one request may read."""
 _SEARCH_SECONDS: Final = 300.0
@@ -24,7 +25,7 @@ _SEARCH_SECONDS: Final = 300.0
 
 
 class Range(NamedTuple):
-    """The bytes to read of a file."""
+    """The bytes to read of a file. The id of a job before the absolute `path` selects that job's version."""
 
     path: str
     start: int
@@ -95,6 +96,10 @@ class AgentFiles:
     def own(self, id: str, *, load: bool) -> OwnFiles:
         """Compare the directory of a sweep with a job's own files. With `load`, it gets them first."""
         return OwnFiles(**json.loads(self._search(OWN, {"id": id, "load": load})["files"]))
+
+    def free(self) -> None:
+        """Delete the versions of files that deleted jobs have kept."""
+        self._search(FREE, {})
 
     def _search(self, route: Route, body: dict[str, Any]) -> Any:
         return self._client.with_timeout(_SEARCH_SECONDS).request("files", route, body).body

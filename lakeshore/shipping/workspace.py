@@ -37,6 +37,7 @@ from lakeshore.shipping.outside_lookups import OutsideLookups
 from lakeshore.shipping.own_folders.layout import JobFolder
 from lakeshore.shipping.own_folders.paths import shared_path
 from lakeshore.shipping.own_folders.running import SweptJob, own_folder, tree_for
+from lakeshore.shipping.own_versions import OwnVersions
 from lakeshore.shipping.respelled_calls import Spellings, respell
 from lakeshore.shipping.traces import JobPaths, Tracer
 from lakeshore.shipping.unsent_files import Stopped, UnsentFiles
@@ -321,6 +322,7 @@ def _store_written(job: HostedJob, copies: Copies, tracer: Tracer, own: JobFolde
     """Store and report the files that the job wrote in or near its directory."""
     if job.rank == 0:  # outside its directory, a process finds only the files that it has opened itself
         tracer.add_written(copies.written_by_other_ranks())
+    versions = OwnVersions(job.id, tracer.before) if job.id and not job.rank and own is None else None
     written = tracer.written()
     copies.note_written(written)
     if job.rank:
@@ -330,8 +332,15 @@ def _store_written(job: HostedJob, copies: Copies, tracer: Tracer, own: JobFolde
         opened = {path: found for path, found in written.items() if path in tracer.paths.opened}
         job.report(_own_report(job, own, opened, copies.sent_contents()))
         return
-    report = tracer.before.report(written, copies.sent_contents(), job.store, is_only_way=job.stores_all)
-    report["is_shared"] = copies.is_shared
+    sources = {} if versions is None else versions.among(written, tracer.before.folder)
+    if versions is not None:
+        written = {
+            path: written[path] if each == path else Path(each).stat() for path, each in sources.items()
+        }
+    report = tracer.before.report(
+        written, copies.sent_contents(), job.store, is_only_way=job.stores_all, sources=sources
+    )
+    report["is_shared"] = copies.is_shared and any(sources.get(path, path) == path for path in written)
     job.report(report)
 
 

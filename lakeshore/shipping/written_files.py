@@ -58,8 +58,8 @@ class Snapshot:
     """The files in a directory before a job starts. Libraries that write in C raise no audit event."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._at = time.time()
+        self.folder = folder
+        self.at = time.time()
         self._before = scan_folder(folder)
         self._after = self._before
 
@@ -67,9 +67,14 @@ class Snapshot:
         """Return whether a file existed before the job started."""
         return path in self._before.files
 
+    def had(self, path: str, version: str) -> bool:
+        """Return whether a path had the size and time of the file `version` before the job started."""
+        before, now = self._before.files.get(path), Path(version).stat()
+        return before is not None and FileVersion.of(before).portable == FileVersion.of(now).portable
+
     def changed(self, others: Iterable[str], known: Set[str] = frozenset()) -> dict[str, os.stat_result]:
         """Return the new or modified files in the directory and among the `others`, and those in `known`."""
-        self._after = scan_folder(self._folder, since=self._at)
+        self._after = scan_folder(self.folder, since=self.at)
         files = self._after.files
         for path in {*others, *known, *self._before.files} - files.keys():
             with contextlib.suppress(OSError):
@@ -89,6 +94,7 @@ class Snapshot:
         store: Callable[[Path, str], bool],
         *,
         is_only_way: bool = False,
+        sources: Mapping[str, str] = {},
     ) -> WorkspaceReport:
         """Store the files that `changed` has found, and return the report of all that the job has changed.
 
@@ -97,11 +103,11 @@ class Snapshot:
         sent : mapping
             The content name of each file that was sent with the job.
         """
-        files = store_all(self._folder, written, store, is_only_way=is_only_way)
+        files = store_all(self.folder, written, store, is_only_way=is_only_way, sources=sources)
         existed = {*self._before.files, *self._before.folders}
-        existed.update(os.path.normpath(self._folder / name) for name in sent)
+        existed.update(os.path.normpath(self.folder / name) for name in sent)
         gone = {path for path in existed - self._after.files.keys() if not os.path.lexists(path)}
-        removed = self._names(gone)
+        removed = self._names(gone - written.keys())
         touched = {*removed, *(file.name for file in files)}
         return WorkspaceReport(
             written=list(map(list, files)),
@@ -111,14 +117,14 @@ class Snapshot:
         )
 
     def _names(self, paths: Iterable[str]) -> list[str]:
-        names = (os.path.relpath(path, self._folder) for path in paths)
+        names = (os.path.relpath(path, self.folder) for path in paths)
         return sorted(filter(is_reported, names))
 
     def _is_changed(self, path: str, now: os.stat_result) -> bool:
         before = self._before.files.get(path)
         if before is not None:
             return FileVersion.of(before).ignoring_status() != FileVersion.of(now).ignoring_status()
-        return self._was_absent(path) or _is_recent(now, self._at)
+        return self._was_absent(path) or _is_recent(now, self.at)
 
     def _was_absent(self, path: str) -> bool:
         """Return whether the first scan would have found a path. The nearest directory it saw decides."""
@@ -181,10 +187,12 @@ def store_all(
     store: Callable[[Path, str], bool],
     *,
     is_only_way: bool = False,
+    sources: Mapping[str, str] = {},
 ) -> list[Written]:
     """Store files up to the limits. Those nearest to the top come first, as a data set has subdirectories.
 
-    The limits are higher if a stored copy `is_only_way` for the user to get a file.
+    The limits are higher if a stored copy `is_only_way` for the user to get a file. `sources` has the files
+    whose content is at another path.
     """
     names = {os.path.relpath(path, folder): found for path, found in files.items()}
     written = []
@@ -198,8 +206,9 @@ def store_all(
         content = None
         fits = n_stored < most_files and found.st_size <= room_bytes
         may_be_secret = is_hidden(name) or (folder / name).is_symlink()
-        if fits and not may_be_secret and store(folder / name, key_of(name)):
-            content = content_name(folder / name)
+        source = Path(sources.get(os.path.normpath(folder / name), folder / name))
+        if fits and not may_be_secret and store(source, key_of(name)):
+            content = content_name(source)
             room_bytes -= found.st_size
             n_stored += 1
         written.append(Written(name, *FileVersion.of(found).portable, content))

@@ -37,8 +37,10 @@ from lakeshore.base import gpus
 from lakeshore.base.locks import Lock
 from lakeshore.base.text import duration
 from lakeshore.errors import DispatchError, LakeshoreError
+from lakeshore.job_files import kept
 from lakeshore.planes.http import HttpDispatch
 from lakeshore.planes.kernel_queues import kernel_of
+from lakeshore.planes.store_names import store_of
 from lakeshore.planes.workers import id_prefix
 from lakeshore.worker.loop import expire_leases_of
 
@@ -93,6 +95,8 @@ def run(layout: Layout, namespace: str, queue: str, request: str) -> int:
             f"unix://{layout.socket}", token="", namespace=namespace, timeout=_OUTAGE_SECONDS
         )
         stack.callback(plane.close)
+        # They may be beside the projects, where nothing would find them without this directory.
+        stack.callback(kept.free, store_of(plane), lambda _: True, home=worker_home)
         error = _Node(layout, plane, worker_home, queue, request).run()
     if error is not None:
         sys.stderr.write(f"lakeshore: {error}\n")

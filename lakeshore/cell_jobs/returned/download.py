@@ -68,6 +68,7 @@ class _JobDownload:
         self._states = {path: state_of(path) for path in self._missing}  # the user may save one meanwhile
         self._records = {project: Returned(Path(project)) for project in {file.project for file in files}}
         self._problems: dict[str, str] = {}
+        self._kept: set[str] = set()
 
     def run(self, *, is_exact: bool) -> dict[str, str]:
         try:
@@ -102,6 +103,8 @@ class _JobDownload:
         """Take each remaining file from the host's directory if its version will do, or else from its job."""
         paths = [path for path in self._missing if path not in self._problems]
         present = {}
+        if is_exact:
+            self._find_kept([path for path in paths if not self._missing[path].is_stored])
         for path, piece in zip(paths, self._read([self._range(path, 0, 0) for path in paths]), strict=True):
             if piece is None or (is_exact and _version(piece) != _version(self._missing[path])):
                 with noting_problem(self._problems, path):
@@ -109,6 +112,14 @@ class _JobDownload:
             else:
                 present[path] = piece
         self._transfer(present)
+
+    def _find_kept(self, paths: list[str]) -> None:
+        """Note which of these files the host has kept for their jobs, where no later job replaces them."""
+        self._kept = set(paths)
+        pieces = zip(paths, self._read([self._range(path, 0, 0) for path in paths]), strict=True)
+        self._kept = {
+            path for path, each in pieces if each and _version(each) == _version(self._missing[path])
+        }
 
     def _transfer(self, versions: Mapping[str, HostFile | Piece]) -> None:
         targets = {path: Target(Path(path), _version(each)) for path, each in versions.items()}
@@ -127,7 +138,10 @@ class _JobDownload:
 
     def _range(self, path: str, start: int, n_bytes: int) -> Range:
         file = self._missing[path]
-        return Range(posixpath.join(file.origin.folder, file.name), start, n_bytes)
+        place = posixpath.join(file.origin.folder, file.name)
+        return Range(
+            file.origin.job + posixpath.normpath(place) if path in self._kept else place, start, n_bytes
+        )
 
     def _read(self, ranges: list[Range]) -> list[Piece | None]:
         try:

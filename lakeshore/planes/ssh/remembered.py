@@ -20,7 +20,8 @@ LARGE_BYTES: Final = 2 * 1024**3
 
 
 def _file(host: str) -> Path:
-    return settings.read().home / "hosts" / f"{quote(host, safe='@')}.json"
+    # The directory is hidden, so that no job takes it along if LAKESHORE_HOME is in a project.
+    return settings.read().home / ".hosts" / f"{quote(host, safe='@')}.json"
 
 
 def read(host: str) -> dict[str, Any]:

@@ -189,16 +189,22 @@ class _View(View):
 
 def _sent_record(state: RunState, folder: Path) -> str:
     """Make a record of the files that were sent, for a worker that cannot read the user's private one."""
-    from lakeshore.shipping.manifest import Manifest  # it would delay every child process
+    from lakeshore.shipping import traces  # these would delay every child process
+    from lakeshore.shipping.manifest import Manifest
 
+    tracer, open_content = traces.current.get(), functools.cache(state.open)
     files = {}
     cfg = state.envelope.cfg
     (folder / "files").mkdir(mode=0o700, parents=True, exist_ok=True)
     for option in filter(None, (cfg.get("files"), cfg.get("argument_files"))):
         with contextlib.suppress(LakeshoreError):  # the server may have lost them
-            for name, file in Manifest.read(option, state.open).files.items():
-                if name.endswith(SUFFIXES) and file.pieces != []:
-                    (folder / "files" / str(len(files))).write_bytes(b"".join(file.read(state.open)))
+            manifest = Manifest.read(option, state.open)
+            # On a host, nothing replaces a named file, and one that is no copy is an earlier job's version.
+            for name in manifest.files if tracer is None else manifest.unnamed:
+                file = manifest.files.get(name)
+                is_sent = tracer is None or tracer.copies.is_copy(os.path.abspath(name))  # noqa: PTH100 - a string
+                if file and name.endswith(SUFFIXES) and file.pieces != [] and is_sent:
+                    (folder / "files" / str(len(files))).write_bytes(b"".join(file.read(open_content)))
                     files[os.path.realpath(name)] = [str(len(files)), 0, 0]
     (folder / "record").write_text(json.dumps({"files": files}))
     return str(folder / "record")
@@ -214,6 +220,8 @@ def _job_of(state: RunState, undo: contextlib.ExitStack) -> Job:
     if is_near and os.access(file, os.R_OK) and os.access(Path(file).parents[1], os.W_OK):
         home = Path(file).parents[1]  # the submitter's, where `fetch` looks
         roots += [record["root"]] if "root" in record else []
+    elif cfg.get("origin", {}).get("folder") == roots[0] and not is_near and os.access(file, os.R_OK):
+        pass  # the notebook is on the cluster itself, so no file was sent
     elif "files" in cfg and (state.claimed.owner is not None or not is_near):
         import tempfile
 

@@ -7,6 +7,7 @@ import sys
 import pytest
 from support.editable import Editable, write
 from support.lab_machine import SYSTEM_PYTHON
+from support.waiting import wait_until
 
 SUBMIT = "%%lakeshore submit gpu -q"
 STEPS = """\
@@ -17,6 +18,19 @@ def step(gate=None):
     while gate and not os.path.exists(gate):
         time.sleep(0.05)
     return json.loads((ROOT / "config.json").read_text())["seed"], VERSION
+def computed(gate):
+    Path(f"{gate}.reached").touch()
+    while not os.path.exists(gate):
+        time.sleep(0.05)
+    return Path("lmay.a"[::-1]).read_text()
+def save(n, gate):
+    for name in ("best.pt", f"only{n}.pt", *(f"many/{k}" for k in range(210))):
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(str(n))
+    Path(f"{gate}{n}").touch()
+    while not os.path.exists(f"{gate}{1 - n}"):
+        time.sleep(0.05)
+    return Path("best.pt").read_text()
 def count():
     file = ROOT / "notebooks" / "count.txt"
     file.write_text(f"{file.read_text() if file.exists() else ''}x")
@@ -69,6 +83,41 @@ def test_jobs_keep_their_inputs_and_their_outputs(lab, home, tmp_path):
         for job, text in [("first", "x"), ("second", "xx"), ("first", "x")]:
             kernel.ok(f"%lakeshore fetch {job}")
             assert (project / "notebooks/count.txt").read_text() == text
+
+
+def test_jobs_that_run_at_the_same_time_keep_their_versions(lab, home, tmp_path):
+    editable, folder, gate = Editable(tmp_path), tmp_path / "repo", lab.home / "parallel"
+    editable.write("steps.py", STEPS)
+    with editable.kernel(folder, home) as kernel:
+        kernel.ok(
+            f"%lakeshore connect gpubox --python {SYSTEM_PYTHON}", f"import lab.steps\ng = {str(gate)!r}"
+        )
+        write(folder / "a.yaml", "old")
+        kernel.ok(f"{SUBMIT}\nold = lab.steps.computed(g)")
+        wait_until(gate.with_suffix(".reached").exists, 120)
+        write(folder / "a.yaml", "new")
+        kernel.ok(f"{SUBMIT}\nnew = lab.steps.computed(g + '.reached')")
+        assert result(kernel, "new") == "new"
+        gate.touch()
+        assert result(kernel, "old") == "old"
+
+        kernel.ok(f"{SUBMIT}\njobs = [lab.steps.save(n, g) for n in (0, 1)]")
+        ids = kernel.value("list(map(str, jobs))")
+        assert kernel.value("[__import__('lakeshore').SyncQueue('gpu').result(id) for id in jobs]") == [
+            "0",
+            "1",
+        ]
+        found = set()
+        for n in (0, 1, 0):
+            kernel.ok(f"%lakeshore fetch {ids[n]}")
+            assert {file.read_text() for file in (folder / "best.pt", *folder.glob("many/*"))} == {str(n)}
+            assert len(list(folder.glob("many/*"))) == 210  # more than a job stores
+            found = {*found, n}
+            assert {file.name for file in folder.glob("only*")} == {f"only{k}.pt" for k in found}
+
+        kept = lab.agent / "worker-home/job-files/jobs"
+        kernel.ok(f"%lakeshore delete {ids[0]} --yes")
+        assert [(kept / id).exists() for id in ids] == [False, True]
 
 
 @pytest.mark.long
