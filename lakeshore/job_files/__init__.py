@@ -8,5 +8,5 @@
 
 The `journal` lists what the jobs have written, and a `view` draws the conclusions for one job. `patches` and
 `programs` apply them. These four also run in a job's Python programs, whose interpreter may lack lakeshore.
-`attempt` sets them up for a job, and `kept` serves ``fetch``, ``load`` and ``prune``.
+`worker.running.project_view` sets them up for a job. `kept` serves ``fetch`` and ``prune``.
 """

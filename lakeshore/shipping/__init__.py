@@ -8,6 +8,6 @@ The shipment is stored as a `manifest` and an `upload`. On a host, the `workspac
 A durable kernel gets further files and modules on demand, through its `kernel_guard`.
 What jobs and kernels write comes back in `chunks`, under the rules of `conflicts`.
 The job of a personal token has `standby` files, for a worker that cannot use its directory.
-The jobs of a sweep run in `own_folders`, on any machine.
+On a host, the jobs of a sweep run in `own_folders`.
 The guide's page "Code and files" states the rules.
 """
