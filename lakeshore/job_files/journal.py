@@ -14,7 +14,8 @@ FOLDER = "job-files"
 """The directory in LAKESHORE_HOME."""
 UNKNOWN = "?"
 TICK_SECONDS = 0.02
-"""How far the time of a file may lag behind the clock."""
+_COARSE_CLOCK = 5
+"""``CLOCK_REALTIME_COARSE``, which `time` does not name."""
 _noted_until = 0.0
 
 
@@ -138,6 +139,11 @@ class Journal:
         """Append an entry with the present time."""
         with open(self.file, "ab") as file:
             file.write(json.dumps(entry._replace(at=time.time())).encode() + b"\n")
+
+
+def file_time() -> float:
+    """Return a time that no later change of a file precedes. On a busy Linux, files have a slow clock."""
+    return time.clock_gettime(_COARSE_CLOCK) if sys.platform == "linux" else time.time() - TICK_SECONDS
 
 
 def note_unseen(folder: str, started_at: float) -> None:

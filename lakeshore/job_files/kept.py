@@ -13,6 +13,8 @@ from typing import Final
 
 from lakeshore import settings
 from lakeshore.base import copying, posix
+from lakeshore.base.text import some
+from lakeshore.ids import time_of
 from lakeshore.job_files.journal import FOLDER, Entry, Journal
 from lakeshore.job_files.view import Job, has_content, is_same, status_of
 
@@ -24,6 +26,23 @@ State = tuple[int, int]
 def journal_here(since: float = 0.0) -> Journal:
     """Return the journal of this user's jobs."""
     return Journal(str(settings.home() / FOLDER), since)
+
+
+class OutdatedReads:
+    """Follows which files some jobs on this machine have read in an earlier version."""
+
+    def __init__(self, ids: Collection[str]) -> None:
+        self._ids = set(ids)
+        self._journal = journal_here(min(filter(None, map(time_of, ids)), default=time.time()))
+
+    def notes(self) -> list[str]:
+        """Return a sentence that names them, if there are any."""
+        with contextlib.suppress(OSError):
+            self._journal.refresh()
+        reads = [each for each in self._journal.others if each.kind == "earlier" and each.job in self._ids]
+        names = sorted({Path(each.path).name for each in reads})
+        text = f"{some(names)} has changed since the submission. The jobs read the earlier version"
+        return [text] if names else []
 
 
 def _state(path: str) -> State | None:

@@ -192,7 +192,7 @@ def _native(
     position: int, keyword: str, mode: str, view: View, original: Any, *args: Any, **named: Any
 ) -> Any:
     """Give compiled code the path of the job's version. An empty `mode` is the next argument."""
-    given = args[position] if len(args) > position else named.get(keyword)
+    given: Any = args[position] if len(args) > position else named.get(keyword)
     path = _key(view, given)
     if path is None:
         return original(*args, **named)
@@ -391,9 +391,9 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
     elif event in ("os.posix_spawn", "os.exec", "os.spawn"):
         ask(programs.start_unwatched, view, args[-2])
     elif event != "open":
-        for path in filter(None, (_key(view, each) for each in args[:2] if args[-1] in (-1, None))):
-            if path.endswith(SUFFIXES):
-                ask(view.add, "change", path, continues=True)
+        for key in filter(None, (_key(view, each) for each in args[:2] if args[-1] in (-1, None))):
+            if key.endswith(SUFFIXES):
+                ask(view.add, "change", key, continues=True)
     elif args[0] != _thread.opening and (path := _key(view, args[0])):
         caller = getattr(sys._getframe().f_back, "f_globals", {})
         # `runpy` tries a script as an archive.
@@ -477,9 +477,7 @@ class _Installer:
     def _patch(self, module: str) -> None:
         for target, rule in self._rules.pop(module, {}).items():
             *owners, name = target.partition(":")[2].split(".")
-            owner = functools.reduce(
-                lambda found, each: getattr(found, each, None), owners, sys.modules[module]
-            )
+            owner = getattr(sys.modules[module], owners[0], None) if owners else sys.modules[module]
             original = getattr(owner, name, None)
             if original is None or isinstance(original, _Patched):
                 continue
@@ -494,7 +492,7 @@ class _Installer:
         if name not in self._rules or self not in sys.meta_path:
             return None
         finders = sys.meta_path[sys.meta_path.index(self) + 1 :]
-        spec = next(filter(None, (each.find_spec(name, path, target) for each in finders)), None)
+        spec: Any = next(filter(None, (each.find_spec(name, path, target) for each in finders)), None)
         if spec is not None and hasattr(spec.loader, "__dict__") and not isinstance(spec.loader, type):
             run = spec.loader.exec_module
 
@@ -518,6 +516,10 @@ class _RemovedModules:
                 if _State.view and _key(_State.view, file) and os.path.isfile(file):
                     return importlib.util.spec_from_file_location(name, file)
         return None
+
+
+def _remove_finder(finder: Any) -> None:
+    sys.meta_path[:] = [each for each in sys.meta_path if each is not finder]
 
 
 def _restore(owner: Any, name: str, original: Any, replacement: Any) -> None:
@@ -544,16 +546,23 @@ def install(
     installer.set(shutil, "_rmtree_impl", getattr(shutil, "_rmtree_unsafe", None))
     for place, finder in ((len(sys.meta_path), _RemovedModules()), (0, installer)):
         sys.meta_path.insert(place, finder)
-        undo.callback(lambda each=finder: each in sys.meta_path and sys.meta_path.remove(each))
+        undo.callback(_remove_finder, finder)
     programs.pass_on(view, undo)
     undo.callback(setattr, _State, "view", None)
     _State.view, _State.quiet = view, quiet
 
 
+class _OfProgram(View):
+    def key(self, given: Any) -> str | None:
+        """Return None for every path once the job has ended, since a server may outlive it."""
+        path = super().key(given)
+        return path if path and os.path.exists(programs.description_of(self)) else None
+
+
 def start() -> None:
     """Apply the view of the job that has started this program, unless that job has ended."""
     with contextlib.suppress(OSError), open(os.environ[programs.VARIABLE], "rb") as file:
-        install(View(Job(**json.load(file))), _for_good)
+        install(_OfProgram(Job(**json.load(file))), _for_good)
 
 
 _for_good = contextlib.ExitStack()

@@ -9,6 +9,7 @@ import shutil
 import time
 from typing import Any
 
+from .journal import file_time
 from .view import SUFFIXES, UnclearVersion, View, is_same, status_of, version_of
 
 VARIABLE = "LAKESHORE_JOB_FILES"
@@ -18,9 +19,13 @@ _WORD = re.compile(r"""[^\s"'`;|&<>()=,]+""")
 _REDIRECTED = re.compile(r"""(?:>|\btee\s(?:-a\s)?|\s-[oO]\s)\s*["']?([^\s"';|&<>()]+)""")
 _PYTHON = re.compile(r"python[\d.]*(\.exe)?")
 _WITHOUT_STARTUP = re.compile(r"PYTHONPATH=(?!\S*\$\{?PYTHONPATH)|python\S*\s+(-\w+\s+)*-[a-zA-Z]*[IES]\b")
-_SHELLS = ("sh", "bash", "zsh", "dash")
-_HARMLESS = (*_SHELLS, "cd", "set", "export", "echo", "sleep", "true", "for", "done", "fi", "nvidia-smi")
-_PREFIXES = ("do", "then", "else", "exec", "time", "env", "nohup", "nice", "uv", "run")
+_SHELLS = ("sh", "bash", "zsh", "dash", "source", ".")
+_HARMLESS = (
+    "cd", "set", "export", "echo", "printf", "sleep", "true", "test", "[", "[[", "for", "done", "fi", "exit",
+    "wait", "mkdir", "ls", "pwd", "date", "hostname", "which", "ulimit", "module", "nvidia-smi",
+)  # fmt: skip
+"""The commands that neither read nor write the content of a project's files."""
+_PREFIXES = ("if", "while", "do", "then", "else", "exec", "time", "env", "nohup", "nice", "uv", "run")
 _BRIEF_SECONDS = 1.0
 
 
@@ -43,8 +48,15 @@ def _export(view: View) -> None:
 def pass_on(view: View, undo: contextlib.ExitStack) -> None:
     """Make the processes that this one starts follow the view."""
     _export(view)
+    undo.callback(_restore_variables)
+
+
+def _restore_variables() -> None:
     for name in ("PYTHONPATH", VARIABLE):
-        undo.callback(lambda n=name: os.putenv(n, os.environ[n]) if n in os.environ else os.unsetenv(n))
+        if name in os.environ:
+            os.putenv(name, os.environ[name])
+        else:
+            os.unsetenv(name)
 
 
 def _is_followed(words: list[str]) -> bool:
@@ -138,7 +150,7 @@ class _Program:
                 view.detach(path)
                 self._named[path] = status_of(path)
         if any(part[0] not in "<>" for part in parts):
-            view.programs[self] = time.time()
+            view.programs[self] = file_time()
 
     def end(self) -> None:
         """Record what the program has evidently written, and when it may have written more."""

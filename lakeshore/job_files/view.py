@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from .journal import TICK_SECONDS, UNKNOWN, Entry, Journal, has_locked
+from .journal import FOLDER, TICK_SECONDS, UNKNOWN, Entry, Journal, file_time, has_locked
 
 SUFFIXES = (
     ".py", ".pyx", ".sh", ".bash", ".sbatch", ".slurm", ".sql", ".r", ".R", ".jl", ".lua", ".cu", ".yaml",
@@ -73,6 +73,7 @@ class View:
     def __init__(self, job: Job) -> None:
         self.job = job
         self.journal = Journal(job.folder, job.since)
+        self.began_at = file_time()
         self.siblings = frozenset(job.siblings)
         self.seen: dict[str, tuple[int, ...] | None] = {}
         """The version of each file that the job has last read, or None if that was not the project's."""
@@ -81,6 +82,8 @@ class View:
         self.real_folder = functools.lru_cache(maxsize=4096)(os.path.realpath)
         self._roots = tuple(os.path.join(root, "") for root in job.roots)
         self._home = os.path.join(os.path.realpath(os.path.dirname(job.folder)), "")
+        is_in_home = self._roots[0].startswith(self._home)
+        self._own_files = tuple(self._home + name for name in ((FOLDER, "records") if is_in_home else ("",)))
         self._named: set[str] = set()
         self.shared: set[str] = set()
         """The paths for which `is_shared` has been true."""
@@ -110,7 +113,7 @@ class View:
         whole = os.path.join(os.getcwd(), name) if not os.path.isabs(name) else name
         folder, last = os.path.split(whole.rstrip(os.sep))
         path = os.path.normpath(os.path.join(self.real_folder(folder), last))
-        if path.startswith(self._home):
+        if path.startswith(self._own_files):
             return None
         for each in (path + os.sep, os.path.normpath(whole) + os.sep):
             for root in self._roots:
@@ -201,7 +204,7 @@ class View:
         job = self.job
         own = [each for each in entries if each.job == job.id]
         earlier = sorted(filter(self.is_earlier, entries), key=lambda each: (each.order, each.job))
-        version = (own or earlier or [None])[-1]
+        version = next(reversed(own or earlier), None)
         if version is not None and not version.is_placed:
             return version, None
         if not own and not is_recorded and any(each.kind == "append" or self._adds(each) for each in entries):
@@ -230,9 +233,9 @@ class View:
             is_known = self.recorded.get(path, [])[1:3] == [present.st_size, present.st_mtime_ns]
             if (is_old and is_known) or not stat.S_ISREG(present.st_mode) or has_content(path, wanted):
                 return path
-            if present.st_nlink > 1 and self._is_being_written(path, present):
+            if self.is_being_written(path, present):
                 return path
-            if present.st_ctime >= self.job.started_at - TICK_SECONDS and self.is_output(path):
+            if present.st_ctime >= self.began_at and self.is_output(path):
                 return path
         if self.job.as_of[0] != self.job.order:  # a rerun has the recorded files, whoever has changed them
             return wanted
@@ -243,7 +246,7 @@ class View:
             if entry.kind == "unseen" and is_relevant:
                 slack = 0.0 if entry.job else TICK_SECONDS  # see `note_unseen`
                 times.append((float(entry.before), time.time() if entry.path else entry.at + slack))
-        if changed and any(start - TICK_SECONDS <= changed.st_ctime <= end for start, end in times):
+        if changed and any(start <= changed.st_ctime <= end for start, end in times):
             raise UnclearVersion(
                 f"{path} has changed since this job was submitted, and lakeshore cannot tell whether you or "
                 "a job changed it: a program, compiled code or a call of the Python API was running. To use "
@@ -252,10 +255,10 @@ class View:
             )
         return wanted
 
-    def _is_being_written(self, path: str, present: os.stat_result) -> bool:
+    def is_being_written(self, path: str, present: os.stat_result) -> bool:
         """Return whether a running job has the file, which it may have opened before this submission."""
         with contextlib.suppress(OSError):
-            for name in os.listdir(os.path.join(self.job.folder, "jobs")):
+            for name in os.listdir(os.path.join(self.job.folder, "jobs")) if present.st_nlink > 1 else ():
                 if is_same(present, status_of(self.journal.kept(name, path))):
                     with open(os.path.join(self.journal.folder_of(name), "running"), "rb") as lock:
                         return not has_locked(lock.fileno(), waits=False)
@@ -335,13 +338,23 @@ class View:
             entries = self.journal.of_path.get(path)
             if is_mine and entries and entries[-1].job == self.job.id and not self.shared & {path}:
                 return own
-            self._clear(own)
-            open(own, "xb").close()
-            if present is not None:
-                with contextlib.suppress(OSError):  # a private file stays private
-                    os.chmod(own, stat.S_IMODE(present.st_mode))
-                    os.chown(own, -1, present.st_gid)
+            self._create_own(path, present)
             return own if self.replace(path) else path
+
+    def _create_own(self, path: str, present: os.stat_result | None) -> None:
+        own = self.own(path)
+        self._clear(own)
+        draft = os.path.join(os.path.dirname(path), f".lakeshore-{os.getpid()}")
+        open(draft, "wb").close()  # there, it gets the group and the access rules of a lab's directory
+        try:
+            _link(draft, own)
+        except OSError:
+            open(own, "wb").close()
+        os.unlink(draft)
+        if present is not None:
+            with contextlib.suppress(OSError):  # a private file stays private
+                os.chmod(own, stat.S_IMODE(present.st_mode))
+                os.chown(own, -1, present.st_gid)
 
     def _copy_to_own(self, path: str) -> None:
         source = self.to_read(path)

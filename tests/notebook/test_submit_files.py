@@ -2,6 +2,7 @@
 
 import contextlib
 import importlib.util
+import os
 import random
 import sys
 
@@ -129,6 +130,48 @@ def test_a_program_does_not_read_a_later_edit(one):
         one.write({"c.json": "new"})
     assert "only Python can read" in error_of(one)
     assert one.result("other") == "fine"
+
+
+def test_a_call_of_the_api_may_have_changed_the_file_too(one):
+    one.enter({"c.json": "old"}, TOOLS, "import lakeshore")
+    with one.busy():
+        one.ok("call = lakeshore.thunk(shutil.copy, os.__file__, os.path.abspath('c.json'))")
+        one.ok("lakeshore.SyncQueue('q').submit(call)")
+        one.submit("READ['open']('c.json')")
+    assert "cannot tell whether you or a job" in error_of(one)
+
+
+def test_a_cell_gets_the_module_of_its_own_submission(one):
+    one.enter({"late.py": "N = 1", "c.txt": "1"})
+    cell = "%%lakeshore run q --fresh {}\nimport runpy\nn = __import__('la' + 'te').N, open('c.txt').read()"
+    with one.busy():
+        one.ok(cell.format("--background"), "first = _lakeshore")
+        one.write({"late.py": "N = 2", "c.txt": "2"})
+    one.ok("%lakeshore load first")
+    assert one.kernel.value("n") == (1, "1")
+    one.ok(cell.format(""))
+    assert one.kernel.value("n") == (2, "2")
+
+
+def test_a_sweeps_panel_names_the_files_that_were_read_in_an_earlier_version(one):
+    one.enter({"c.yaml": "1"}, TOOLS)
+    one.ok("def read(n): return n, open('c.yaml').read()")
+    with one.busy():
+        one.submit("[read(1), read(2)]")
+        one.write({"c.yaml": "2"})
+    assert one.result() == [(1, "1"), (2, "1")]
+    assert "c.yaml" in one.kernel.run("%lakeshore stream job").text
+
+
+def test_a_replaced_file_keeps_its_mode_and_a_new_one_gets_its_directorys_group(one):
+    one.enter({"private.txt": "old"}, TOOLS)
+    (one.folder / "private.txt").chmod(0o600)
+    group = max(os.getgroups(), default=1) or 1
+    os.chown(one.folder, -1, group)
+    one.folder.chmod(0o2775)
+    one.call("[WRITE['open'](name, 'new') for name in ('private.txt', 'new.txt')]")
+    assert (one.folder / "private.txt").stat().st_mode & 0o777 == 0o600
+    assert (one.folder / "new.txt").stat().st_gid == group
 
 
 SAVES = {

@@ -145,15 +145,15 @@ def test_a_job_gets_the_utils_of_its_own_project(nb):
         assert nb.call("name()") == name
 
 
-def test_a_job_says_that_it_imports_a_later_edit(nb):
+def test_a_job_imports_an_unnamed_module_as_submitted(nb):
     cell = "import pydoc\ndef build():\n    return pydoc.locate(open('name.txt').read())"
     nb.enter({"unnamed.py": "N = 1", "name.txt": "unnamed.N"}, cell)
     with nb.busy():
         nb.submit("build()")
         nb.ok("import time; time.sleep(0.05)")  # the times of files are coarse
         (nb.folder / "unnamed.py").write_text("N = 22")
-    assert nb.result() == 22
-    assert "unnamed was edited" in nb.log()
+    assert nb.result() == 1
+    assert "unnamed.py has changed" in nb.log()
 
 
 def test_a_traceback_shows_the_submitted_source(nb):
@@ -249,7 +249,8 @@ def build(n):
 """
     nb.enter(files, cell)
     assert nb.call("[build(1) for _ in range(5)]") == [(1, False)] * 5
-    stored = b"".join(file.read_bytes() for file in (nb.root / "home").rglob("*") if file.is_file())
+    files = [file for file in (nb.root / "home").rglob("*") if file.is_file()]
+    stored = b"".join(file.read_bytes() for file in files if "records" not in file.parts)  # those are private
     assert (stored.count(b"a-sent-comment"), stored.count(b"an-unsent-key")) == (1, 0)
 
 

@@ -68,8 +68,7 @@ def add_run(p: Parser) -> None:
     add(
         "--share-files",
         action="store_true",
-        help="with --grid, run all jobs in the notebook's directory itself, so that each finds and may "
-        "replace the files of the others",
+        help="with --grid, let each job find the files of the earlier ones",
     )
     p.refuse("--repeat-effects", "A sweep repeats no earlier statement, so move those into its cell")
     p.refuse("--detach", "To go on working while the cell runs, use --background")

@@ -19,6 +19,7 @@ from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import timestamp
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, UnknownInvocation, WireError
+from lakeshore.job_files.kept import OutdatedReads
 from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers, shown_failures
@@ -660,6 +661,7 @@ class GroupFeed:
         self._wait_notes = WaitNotes(plane)
         self._snapshot_notes = SnapshotNotes(impatient(plane), ids)
         self._display_note = DisplayNote(impatient(plane))
+        self._outdated = OutdatedReads(ids)
         self.panel = SweepState(name, rank=rank)
         self.ended = not ids
         self.news: object = None
@@ -700,7 +702,7 @@ class GroupFeed:
         has_finished = not self._sweep.unfinished and not self._lacks_extremes
         snapshot_notes = self._snapshot_notes.notes(self.panel.jobs, has_ended=has_finished)
         self.ended = has_finished and not self._snapshot_notes.is_behind
-        notes = self._notes() + snapshot_notes
+        notes = self._notes() + snapshot_notes + self._outdated.notes()
         notes += self._display_note.notes(self.panel.jobs, has_ended=self.ended)
         changed = changed or notes != self.panel.notes
         self.panel.notes = notes

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -105,7 +104,7 @@ class Folders:
 
             with following(state, self._uploads.outputs.is_key):
                 return self._call(mount, relocate)
-        started_at = time.time()
+        started_at = journal.file_time()
         try:
             return self._call(mount, relocate)
         finally:

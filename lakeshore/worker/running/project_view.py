@@ -7,17 +7,19 @@ import functools
 import json
 import os
 import re
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from lakeshore import settings
+from lakeshore.analysis.modules import loaded_own_modules, location_of
 from lakeshore.base import own_copy
 from lakeshore.base.integrations.registry import FILE_OPENERS, LISTS_RUNS
 from lakeshore.base.patching import tolerating
+from lakeshore.base.posix import read_file
 from lakeshore.errors import LakeshoreError
-from lakeshore.functions import submitter
 from lakeshore.ids import time_of
 from lakeshore.job_files import kept, patches, programs
 from lakeshore.job_files.journal import FOLDER, TICK_SECONDS
@@ -51,7 +53,9 @@ class _View(View):
         envelope = self._state.envelope
         texts = [each[-1] for each in envelope.fn.get("sources") or ()]
         packed = [envelope.args, envelope.kwargs, *envelope.cfg.get("shown", ())]
-        packed += [each.source for each in submitter.of_job.modules.values()]
+        packed += [
+            read_file(location_of(sys.modules[name]).file or "") or b"" for name in loaded_own_modules()
+        ]
         return "\n".join([*texts, *(bytes(each[: 1 << 20]).decode(errors="replace") for each in packed)])
 
     def is_key(self, path: str) -> bool:
@@ -131,11 +135,12 @@ class _View(View):
         own = (each for each in journal.others if each.job == job.id and each.kind == "unseen")
         times = [(float(each.before), each.at) for each in own]
         for entry in self._files(is_all=bool(times)):
-            path, changed_at = entry.path, (status_of(entry.path) or os.stat_result([0] * 10)).st_ctime
-            last = journal.of_path.get(path, [None])[-1]
-            if changed_at < job.started_at - TICK_SECONDS or (last and last.at >= job.started_at):
+            path, status = entry.path, status_of(entry.path)
+            if status is None or status.st_ctime < self.began_at or self.is_being_written(path, status):
                 continue
-            is_of_program = any(start - TICK_SECONDS <= changed_at <= end for start, end in times)
+            if any(each.at >= job.started_at for each in journal.of_path.get(path, ())):
+                continue
+            is_of_program = any(start <= status.st_ctime <= end for start, end in times)
             is_new = self._at_start is not None and path not in self._at_start
             if path not in self.recorded and not path.endswith(".py"):
                 if is_of_program or self._names(os.path.relpath(path, job.roots[0]).partition(os.sep)[0]):
@@ -147,7 +152,7 @@ class _View(View):
                 and entry.name in self._code
                 and path not in self.seen
             ):
-                self.add("unseen", path, before=str(job.started_at))
+                self.add("unseen", path, before=str(self.began_at))
 
     def _settle(self, path: str) -> None:
         """Leave the project with the version of the job that a plain kernel would have run last."""
@@ -193,7 +198,7 @@ def _sent_record(state: RunState, folder: Path) -> str:
     from lakeshore.shipping.manifest import Manifest
 
     tracer, open_content = traces.current.get(), functools.cache(state.open)
-    files = {}
+    files: dict[str, list[Any]] = {}
     cfg = state.envelope.cfg
     (folder / "files").mkdir(mode=0o700, parents=True, exist_ok=True)
     for option in filter(None, (cfg.get("files"), cfg.get("argument_files"))):
