@@ -83,12 +83,19 @@ class Journal:
         """Return the place of a job's version of an absolute path."""
         return os.path.join(self.folder_of(job), "files") + os.path.splitdrive(path)[1]
 
-    def refresh(self) -> None:
-        """Read what has been added. This is one system call if there is nothing."""
+    def is_current(self) -> bool:
+        """Return whether `refresh` has nothing to read."""
         try:
             status = os.stat(self.file)
         except FileNotFoundError:
+            return True
+        return (status.st_ino, status.st_size) == (self._inode, self._offset)
+
+    def refresh(self) -> None:
+        """Read what has been added."""
+        if self.is_current():
             return
+        status = os.stat(self.file)
         if status.st_ino != self._inode:  # `prune` has replaced it
             self._start_over(status.st_ino)
         if status.st_size <= self._offset:

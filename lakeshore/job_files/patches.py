@@ -19,7 +19,7 @@ from types import MethodType
 from typing import Any
 
 from . import programs
-from .view import SUFFIXES, Job, UnclearVersion, View, is_same, status_of
+from .view import MOST_SEEN, SUFFIXES, Job, UnclearVersion, View, is_same, status_of
 
 _WRITING = os.O_WRONLY | os.O_RDWR
 _MODES = {"w": os.O_TRUNC, "a": os.O_APPEND, "x": os.O_EXCL}
@@ -72,16 +72,21 @@ def _aloud(event: str, *args: Any) -> None:
         sys.audit(event, *args)
 
 
-def _key(view: View, given: Any) -> str | None:
+def _key(view: View, given: Any, *, if_known: bool = False) -> str | None:
     if type(given) is str and "site-packages" in given:  # an import looks at thousands
         return None
     try:
         _thread.is_busy = True
-        return view.key(given)
+        path = view.key(given)
+        return None if if_known and path and view.is_untouched(path) else path
     except (TypeError, ValueError, OSError):  # the original function reports a bad path
         return None
     finally:
         _thread.is_busy = False
+
+
+def _is_relative(keywords: dict[str, Any]) -> bool:
+    return any(name.endswith("dir_fd") and value is not None for name, value in keywords.items())
 
 
 class _Patched:
@@ -93,12 +98,9 @@ class _Patched:
 
     def __call__(self, *args: Any, **keywords: Any) -> Any:
         view = _State.view
-        if view is None or _thread.is_busy or not self._applies(args, keywords):
+        if view is None or _thread.is_busy or (keywords and _is_relative(keywords)):
             return self._original(*args, **keywords)
         return self._rule(view, self._original, *args, **keywords)
-
-    def _applies(self, args: Any, keywords: dict[str, Any]) -> bool:
-        return not any(name.endswith("dir_fd") and value is not None for name, value in keywords.items())
 
     def __get__(self, instance: Any, owner: Any = None) -> Any:
         return (
@@ -134,20 +136,24 @@ def _target(view: View, path: str, flags: int, given: Any) -> Any:
 
 
 def _open(view: View, original: Any, file: Any, mode: str = "r", *args: Any, **keywords: Any) -> Any:
-    path = None if keywords.get("opener") or len(args) > 5 else _key(view, file)
-    if path is None:
+    is_of_data_set = mode in ("r", "rb") and len(view.seen) >= MOST_SEEN
+    path = None if keywords.get("opener") or len(args) > 5 else _key(view, file, if_known=is_of_data_set)
+    if path is None and not is_of_data_set:
         return original(file, mode, *args, **keywords)
 
     def opener(name: Any, flags: int) -> int:
         """The file keeps its name, and its audit event comes before any change."""
+        assert path is not None
         target = _target(view, path, flags, name)
-        flags &= ~os.O_EXCL if flags & os.O_EXCL and target == view.own(path) and not is_taken else -1
+        if target == view.own(path):  # the view has just created it
+            flags &= ~os.O_EXCL
         return int(ask(os.open, target, flags, 0o666) if target is not name else _open_real(name, flags))
 
-    is_taken = "x" in mode and ask(view.place_of, path)
-    outer, _thread.opening = _thread.opening, os.fspath(file)
+    if path and "x" in mode and ask(view.place_of, path):
+        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), os.fspath(file))
+    outer, _thread.opening = _thread.opening, file if path is None else os.fspath(file)
     try:
-        return original(file, mode, *args, **{**keywords, "opener": opener})
+        return original(file, mode, *args, **({**keywords, "opener": opener} if path else keywords))
     finally:
         _thread.opening = outer
 
@@ -225,7 +231,7 @@ def _place_again(view: View, path: str) -> None:
 
 
 def _look(view: View, original: Any, path: Any, *args: Any, **keywords: Any) -> Any:
-    key = _key(view, path)
+    key = _key(view, path, if_known=True)
     place = key and ask(view.place_of, key)
     if place is None and key is not None and view.job.is_alone and ask(os.path.lexists, key):
         if original.__name__ == "access":
@@ -339,7 +345,8 @@ def _rename(view: View, original: Any, src: Any, dst: Any, **keywords: Any) -> N
     names = [os.path.relpath(os.path.join(at, name), src) for at, _, files in os.walk(src) for name in files]
     ask(view.journal.refresh)
     is_plain = ask(lambda: all(_is_placed(view, os.path.join(old, name)) for name in names if old))
-    if is_plain and not (new in view.journal.names_in and ask(os.path.isdir, new)):
+    is_of_others = any(each.job != view.job.id for each in view.journal.of_path.get(new or "", ()))
+    if is_plain and not (is_of_others and ask(os.path.isdir, new)):
         ask(_move_folder, view, old, new, names, functools.partial(original, src, dst))
         return
     with _State.quiet():  # other jobs use these directories too
@@ -367,7 +374,7 @@ def _move_file(view: View, old: str | None, new: str | None, src: str, dst: Any,
 def _move_folder(view: View, old: str | None, new: str | None, names: list[str], rename: Any) -> None:
     with view.journal.locked():
         rename()
-        view.real_folder.cache_clear()
+        view.plain_folders.clear()
         if new is not None:
             view.note_folder(new)
         for name in [*names, ""]:

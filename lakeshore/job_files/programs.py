@@ -155,6 +155,7 @@ class _Program:
     def end(self) -> None:
         """Record what the program has evidently written, and when it may have written more."""
         view = self._view
+        view.plain_folders.clear()
         started_at = view.programs.pop(self, None)
         is_brief = started_at is not None and time.time() - started_at < _BRIEF_SECONDS
         with view.journal.locked():

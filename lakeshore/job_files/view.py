@@ -28,6 +28,8 @@ _NOT_OF_PROJECT = re.compile(
 """What all jobs use as it is. A database has its own locks, and the rows of all jobs."""
 _LOCK = re.compile(r"(^|[^a-z])(lock|lck|pid|mutex)[^/\\]*$", re.IGNORECASE)
 """Processes exclude each other through such a file only while they have the same inode."""
+MOST_SEEN = 1000
+"""A job that has read this many files is reading a data set, to which it adds no results."""
 
 
 class Job(NamedTuple):
@@ -76,10 +78,11 @@ class View:
         self.began_at = file_time()
         self.siblings = frozenset(job.siblings)
         self.seen: dict[str, tuple[int, ...] | None] = {}
-        """The version of each file that the job has last read, or None if that was not the project's."""
+        """The version of each file that the job has last read, or None if the user has since changed it."""
         self.programs: dict[object, float] = {}
         """When each running program has started whose writes nobody sees."""
-        self.real_folder = functools.lru_cache(maxsize=4096)(os.path.realpath)
+        self.plain_folders: set[str] = set()
+        """The directories whose paths have no symbolic links. Clear it when that may have changed."""
         self._roots = tuple(os.path.join(root, "") for root in job.roots)
         self._home = os.path.join(os.path.realpath(os.path.dirname(job.folder)), "")
         is_in_home = self._roots[0].startswith(self._home)
@@ -103,6 +106,15 @@ class View:
     def announce(self, path: str) -> None:
         """Report that the job reads an outdated version."""
 
+    def real_folder(self, folder: str) -> str:
+        """Return a directory's path without symbolic links."""
+        if folder in self.plain_folders:
+            return folder
+        real = os.path.realpath(folder)
+        if real == folder and os.path.isdir(real):
+            self.plain_folders.add(real)
+        return real
+
     def key(self, given: Any) -> str | None:
         """Return the name under which a path is known, or None if the job uses it as any process would."""
         if isinstance(given, int):
@@ -110,12 +122,17 @@ class View:
         name = os.fsdecode(given)
         if "site-packages" in name or not name:
             return None
-        whole = os.path.join(os.getcwd(), name) if not os.path.isabs(name) else name
-        folder, last = os.path.split(whole.rstrip(os.sep))
-        path = os.path.normpath(os.path.join(self.real_folder(folder), last))
+        whole = name if name[0] == os.sep or os.path.isabs(name) else f"{os.getcwd()}{os.sep}{name}"
+        folder, _, last = whole.rpartition(os.sep)
+        if folder in self.plain_folders and last not in ("", ".", "..") and os.altsep is None:
+            path = whole
+        else:
+            folder, last = os.path.split(whole.rstrip(os.sep))
+            path = os.path.normpath(os.path.join(self.real_folder(folder), last))
+            whole = os.path.normpath(whole)
         if path.startswith(self._own_files):
             return None
-        for each in (path + os.sep, os.path.normpath(whole) + os.sep):
+        for each in (path + os.sep, whole + os.sep):
             for root in self._roots:
                 if each.startswith(root) and not _NOT_OF_PROJECT.search(each, len(root) - 1):
                     return path
@@ -151,6 +168,13 @@ class View:
         """Return whether an entry's job would have run before this one in a plain kernel."""
         return (entry.order, entry.job) < tuple(self.job.as_of) and entry.job not in self.siblings
 
+    def is_untouched(self, path: str) -> bool:
+        """Return whether a path is evidently a data file that no job has changed. This needs no lock."""
+        journal = self.journal
+        if path.endswith(SUFFIXES) or "." not in path[-8:] or not journal.is_current():
+            return False
+        return path not in journal.of_path and path not in journal.names_in
+
     def source(self, path: str) -> str | None:
         """Return the file with the job's version, which is normally `path`. None means that it has none."""
         self.journal.refresh()
@@ -158,6 +182,8 @@ class View:
         if (not is_recorded and path not in self.journal.of_path) or self.is_key(path):
             return path
         present = status_of(path)
+        if present is not None and stat.S_ISLNK(present.st_mode):
+            return path
         self.journal.refresh()  # a writer adds its entry first, so this has the one for `present`
         entries = self._entries(path, present)
         is_recorded = is_recorded and not (entries and entries[0].at < self.job.as_of[0])
@@ -192,11 +218,8 @@ class View:
         entries = self.journal.of_path.get(path, [])
         recent = [each for each in entries if each.at >= self.job.as_of[0]]
         older = [each for each in entries[: len(entries) - len(recent)] if each.job in self.siblings]
-        found = version_of(status_of(recent[0].before) if recent else present)[1:]
-        is_theirs = any(
-            each.kind == "mkdir" or version_of(status_of(self.journal.kept(each.job, path)))[1:] == found
-            for each in older
-        )
+        found = status_of(recent[0].before) if recent and older else present
+        is_theirs = any(each.kind == "mkdir" or self._has(each, found) for each in older)
         return older + recent if is_theirs else recent
 
     def _version_among(self, entries: list[Entry], *, is_recorded: bool) -> tuple[Entry | None, Entry | None]:
@@ -231,9 +254,10 @@ class View:
         if present is not None:
             is_old = max(present.st_ctime, present.st_mtime) < self.job.as_of[0] - 2
             is_known = self.recorded.get(path, [])[1:3] == [present.st_size, present.st_mtime_ns]
-            if (is_old and is_known) or not stat.S_ISREG(present.st_mode) or has_content(path, wanted):
+            is_copy = version_of(present)[1:] == version_of(status_of(wanted))[1:]
+            if (is_old and is_known) or is_copy or not stat.S_ISREG(present.st_mode):
                 return path
-            if self.is_being_written(path, present):
+            if has_content(path, wanted) or self.is_being_written(path, present):
                 return path
             if present.st_ctime >= self.began_at and self.is_output(path):
                 return path
@@ -273,15 +297,21 @@ class View:
             self.is_shared(path)  # only the reading statement shows that
         if source is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-        if path.endswith(SUFFIXES) or len(self.seen) < 4096 or path in self.journal.of_path:
+        if path.endswith(SUFFIXES) or len(self.seen) < MOST_SEEN or path in self.journal.of_path:
             present = status_of(path)
             is_present = source == path or is_same(present, status_of(source))
-            self.seen[path] = version_of(present) if is_present else None
+            placed = [each for each in self.journal.of_path.get(path, ()) if each.is_placed and each.job]
+            is_of_job = placed and self.job.as_of[0] == self.job.order and self._has(placed[-1], present)
+            self.seen[path] = version_of(present) if is_present else () if is_of_job else None
             if not is_present and source != self.own(path) and path not in self._named:
                 self._named.add(path)
                 self.add("earlier", path)
                 self.announce(path)
         return source
+
+    def _has(self, entry: Entry, status: os.stat_result | None) -> bool:
+        """Return whether a file is the version of an entry's job, or a copy of it."""
+        return version_of(status_of(self.journal.kept(entry.job, entry.path)))[1:] == version_of(status)[1:]
 
     def place_of(self, path: str) -> str | None:
         """Return what has the status of a file or a directory for the job, or None if it has no such path."""
@@ -319,7 +349,8 @@ class View:
             if flags & os.O_EXCL and place is not None:
                 return place
             is_mine = is_same(present, status_of(own))
-            is_for_all = _LOCK.search(os.path.basename(path)) or self.is_key(path)
+            folder, name = os.path.split(path)
+            is_for_all = _LOCK.search(name) or self.is_key(path) or not os.access(folder, os.W_OK)
             if flags & os.O_APPEND and (place != own or is_mine or has_content(path, own, or_more=True)):
                 self.note_change(path, "append")
                 return path
@@ -338,10 +369,14 @@ class View:
             entries = self.journal.of_path.get(path)
             if is_mine and entries and entries[-1].job == self.job.id and not self.shared & {path}:
                 return own
+            if present is None:  # most files are new, and need neither a draft nor a previous version
+                self.add("write", path, before="")
+                open(path, "ab").close()
+                return own if self._link_own(path) else path
             self._create_own(path, present)
             return own if self.replace(path) else path
 
-    def _create_own(self, path: str, present: os.stat_result | None) -> None:
+    def _create_own(self, path: str, present: os.stat_result) -> None:
         own = self.own(path)
         self._clear(own)
         draft = os.path.join(os.path.dirname(path), f".lakeshore-{os.getpid()}")
@@ -351,10 +386,9 @@ class View:
         except OSError:
             open(own, "wb").close()
         os.unlink(draft)
-        if present is not None:
-            with contextlib.suppress(OSError):  # a private file stays private
-                os.chmod(own, stat.S_IMODE(present.st_mode))
-                os.chown(own, -1, present.st_gid)
+        with contextlib.suppress(OSError, AttributeError):  # a private file stays private
+            os.chmod(own, stat.S_IMODE(present.st_mode))
+            os.chown(own, -1, present.st_gid)
 
     def _copy_to_own(self, path: str) -> None:
         source = self.to_read(path)
@@ -377,7 +411,7 @@ class View:
             return False
         if not os.path.isdir(folder) and self.place_of(folder):  # another job has removed it
             os.makedirs(folder, exist_ok=True)
-        return os.path.isdir(folder) and os.access(folder, os.W_OK)
+        return present is not None or (os.path.isdir(folder) and os.access(folder, os.W_OK))
 
     @functools.cached_property
     def running(self) -> Any:
@@ -404,7 +438,8 @@ class View:
         try:
             os.unlink(own)
         except FileNotFoundError:
-            os.makedirs(os.path.dirname(own), exist_ok=True)
+            if not os.path.isdir(os.path.dirname(own)):
+                os.makedirs(os.path.dirname(own), exist_ok=True)
         except OSError:  # the job has had a directory of that name
             shutil.rmtree(own, ignore_errors=True)
 
@@ -430,10 +465,12 @@ class View:
             os.mkdir(self.own(path))
         self.add("mkdir", path, before="")
 
-    def _link_own(self, path: str) -> None:
+    def _link_own(self, path: str) -> bool:
         self._clear(self.own(path))
         with contextlib.suppress(OSError):  # the job's end then makes a copy
             _link(path, self.own(path))
+            return True
+        return False
 
     def _keep_previous(self, path: str, present: os.stat_result | None) -> str:
         """Keep the project's version for the jobs that must still read it. Return `Entry.before`."""
@@ -491,6 +528,8 @@ class View:
                 with contextlib.suppress(OSError):
                     os.unlink(self.own(path))
             self.seen.pop(path, None)
+            if present is None or not stat.S_ISREG(present.st_mode):
+                self.plain_folders.clear()
 
     def move(self, source: str, path: str, rename: Callable[[], object] | None) -> None:
         """Make a file the job's version of `path`. `rename` does that if the file is in the project."""

@@ -174,6 +174,47 @@ def test_a_replaced_file_keeps_its_mode_and_a_new_one_gets_its_directorys_group(
     assert (one.folder / "new.txt").stat().st_gid == group
 
 
+ACTS = """
+def act():
+    def attempt(action, *args):
+        try:
+            return action(*args)
+        except OSError as error:
+            return type(error).__name__, error.filename
+    for run in "12":
+        os.makedirs(f"tmp{run}/deep")
+        Path(f"tmp{run}/deep/x.json").write_text(run)
+        os.rename(f"tmp{run}", f"run{run}")
+        os.symlink(f"run{run}", "link")
+        os.replace("link", "latest")
+        Path("latest/y").write_text(run)
+        os.symlink(f"run{run}/y", "link")
+        os.replace("link", "last")
+    shutil.copytree("run1", "copy")
+    shutil.move("c.json", "copy")
+    with open("run1/y", "r+") as file:
+        file.write("changed")
+    os.chmod("run1/y", 0o700)
+    shutil.make_archive("all", "zip", "run2")
+    shutil.unpack_archive("all.zip", "unpacked")
+    errors = [attempt(open, *each.split()) for each in ("no/x w", "copy w", "last x", "c.json r")]
+    errors += [attempt(os.rmdir, "copy"), attempt(os.mkdir, "copy")]
+    errors += [attempt(os.remove, "no"), attempt(os.remove, "copy")]
+    errors += [attempt(os.rename, "run1", "copy"), attempt(os.listdir, "no"), attempt(os.listdir, "last")]
+    shutil.rmtree("run2/deep")
+    os.remove("all.zip")
+    files = {str(path): path.read_text() for path in Path().rglob("*") if path.is_file()}
+    return files, errors, os.stat("run1/y").st_mode
+"""
+
+
+def test_a_single_job_uses_files_as_a_plain_call_does(one):
+    one.enter({"c.json": "1"}, TOOLS, ACTS)
+    plain = one.kernel.value("act()")
+    one.enter({"c.json": "1"}, TOOLS, ACTS)
+    assert one.call("act()") == plain
+
+
 SAVES = {
     "open": ("WRITE['open'](name, me)", "READ['open'](name)"),
     "replace": ("WRITE['replace'](name, me)", "READ['copy'](name)"),

@@ -136,9 +136,11 @@ class _View(View):
         times = [(float(each.before), each.at) for each in own]
         for entry in self._files(is_all=bool(times)):
             path, status = entry.path, status_of(entry.path)
-            if status is None or status.st_ctime < self.began_at or self.is_being_written(path, status):
+            if status is None or status.st_ctime < self.began_at:
                 continue
             if any(each.at >= job.started_at for each in journal.of_path.get(path, ())):
+                continue
+            if self.is_being_written(path, status):
                 continue
             is_of_program = any(start <= status.st_ctime <= end for start, end in times)
             is_new = self._at_start is not None and path not in self._at_start
