@@ -258,7 +258,11 @@ def _list(view: View, original: Any, path: Any = ".") -> Any:
     key = ask(view.real_folder, key)
     names = ask(lambda: os.listdir(key) if os.path.isdir(key) else [])
     added, hidden = ask(view.differences, key, names)
-    if not added and not hidden and (names or ask(lambda: os.path.isdir(key) or not view.place_of(key))):
+    if (
+        not added
+        and not hidden
+        and (names or ask(lambda: os.path.isdir(key) or not os.path.isdir(view.place_of(key) or "")))
+    ):
         return original(path)
     present = list(original(path)) if names else []
     if original.__name__ == "listdir":
