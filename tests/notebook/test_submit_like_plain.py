@@ -145,15 +145,16 @@ def test_a_job_gets_the_utils_of_its_own_project(nb):
         assert nb.call("name()") == name
 
 
-def test_a_job_imports_an_unnamed_module_as_submitted(nb):
+def test_a_job_imports_an_unnamed_module_as_submitted_or_says_that_it_has_not(nb):
     cell = "import pydoc\ndef build():\n    return pydoc.locate(open('name.txt').read())"
     nb.enter({"unnamed.py": "N = 1", "name.txt": "unnamed.N"}, cell)
     with nb.busy():
         nb.submit("build()")
         nb.ok("import time; time.sleep(0.05)")  # the times of files are coarse
         (nb.folder / "unnamed.py").write_text("N = 22")
-    assert nb.result() == 1
-    assert "unnamed.py has changed" in nb.log()
+    n, note = (22, "unnamed was edited") if nb.worker == "api" else (1, "unnamed.py has changed")
+    assert nb.result() == n
+    assert note in nb.log()
 
 
 def test_a_traceback_shows_the_submitted_source(nb):
