@@ -210,7 +210,7 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     """
     finished = _finished(plane, ids)
     is_owned = is_control_plane(plane) and any(row.get("owner") for row, _ in finished)
-    if host_of(plane).placement() is None and all(stored.folder is None for _, stored in finished):
+    if host_of(plane).placement() is None and not any(each.folder or each.written for _, each in finished):
         with unobserved():
             lines = list(kept_files.fetch(ids, patterns, force=force))
         yield from lines

@@ -402,8 +402,8 @@ def fetch(
         str | None,
         Argument(
             metavar="KEY",
-            help="The file's key: the relative path that a job passes to run.write. For a job that ran in "
-            "its owner's directory, also any file or directory that it wrote. Default: all such files.",
+            help="The file's key: the relative path that a job passes to run.write. For a job of the magics "
+            "or of a personal token, also any file or directory that it wrote. Default: all such files.",
         ),
     ] = None,
     dest: Annotated[str | None, Argument(metavar="DEST", help="The destination file or directory.")] = None,
@@ -427,13 +427,13 @@ def fetch(
         output.answer({"path": str(folder), "files": n_files}, str(folder), json=json)
         return
     if key is None:
+        from lakeshore.job_files import kept
         from lakeshore.operations.stored import StoredFacts
 
         stored = StoredFacts.of(plane, id)
         row = existing_row(plane, id, "fetch")
-        if not row.get("owner"):
-            raise typer.BadParameter("KEY is missing. Add the path that the job passed to run.write.")
-        if row["state"] != "running" and not any(file.content for file in stored.written):
+        is_live = row["state"] == "running" and row.get("owner")
+        if not (is_live or any(file.content for file in stored.written) or kept.find(id, "")):
             queued = "is queued, and " if row["state"] == "queued" else ""
             raise typer.BadParameter(
                 f"job {id} {queued}has stored no files from its directory. To get a file from run.write, add "

@@ -46,13 +46,14 @@ def fetch(
         raise job_not_found(id, "fetch")
     envelope = stored_envelope(data)
     prefix = "" if envelope is None else envelope.prefix
-    has_list = envelope is not None and "standby" in envelope.cfg and not is_listed
+    cfg = {} if envelope is None else envelope.cfg
+    has_list = ("standby" in cfg or ("record" in cfg and "files" not in cfg)) and not is_listed
     full = prefix if has_list and key == "." else join(prefix, key, "key")
     remote = capabilities(plane).remote
-    if remote is None:
+    if remote is None or (has_list and kept.find(id, full) is not None):
         return _fetch_local(plane, id, key, full, dest)
     target = files.home_of(settings.read().home, id, full) if dest is None else _target_of(dest, full)
-    row = plane.get(id) if has_list else None
+    row = plane.get(id) if has_list and "standby" in cfg else None
     if row is not None and row["state"] == "running" and not _is_published(remote, id, full):
         from lakeshore.queues.live_fetching import fetch_live  # it loads shipping
 
@@ -179,6 +180,10 @@ def _copy(path: Path, target: Path) -> None:
 
 
 def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
+    if key == ".":
+        if path := kept.find(id, full):
+            return path
+        raise KeyNotFound(f"job {id!r} has kept no files in its directory. Name a key of run.write instead.")
     root = current().root
     inside(root, full, "key", key)
     row = plane.get(id)

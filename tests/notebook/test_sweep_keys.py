@@ -1,7 +1,10 @@
 """The jobs of a notebook's sweep write the same file."""
 
+from pathlib import Path
+
 import pytest
 from support.projects import project
+from support.team import CLI
 
 from lakeshore import Dispatch, wire
 from lakeshore.operations.stored import StoredFacts
@@ -34,6 +37,8 @@ return 'model.pt'"""
     sweep(kernel, body)
     for name in ("model.pt", "plain.pt"):
         assert kernel.value(f"[q.fetch(job, {name!r}).read_text() for job in jobs]") == ["1", "2", "3"]
+    printed = kernel.value(f"__import__('subprocess').check_output({CLI} + ['fetch', jobs[0]], text=True)")
+    assert Path(printed.strip(), "plain.pt").read_text() == "1"
 
 
 def test_the_report_of_replaced_files_of_release_0_6_is_ignored():

@@ -164,6 +164,22 @@ job = write(sizes)"""
 
 
 @needs_sshd
+def test_a_job_without_an_owner_stores_the_files_that_it_writes_elsewhere(shared):
+    shared.home("admin").chmod(0o700)
+    os.chown(shared.home("admin"), 60_000, 60_000)
+    kernel = shared.notebook("admin")
+    code = """def write(text):
+    for n in range(12):
+        print(text, file=open(f"{n}.out", "w"), flush=True)
+jobs = [write("a"), write("b")]"""
+    first, second = kernel.literal(f"{SUBMIT} -w 120\n{code}", "jobs")
+    for job, text in (second, "b\n"), (first, "a\n"):
+        kernel.ok(f"%lakeshore fetch {job} --force")
+        assert [path.read_text() for path in shared.home("admin").glob("[0-9]*.out")] == [text] * 12
+        assert Path(shared.shell("c", "fetch", job).stdout.strip(), "9.out").read_text() == text
+
+
+@needs_sshd
 def test_a_worker_that_can_use_the_directory_uses_the_files_in_place(shared, member):
     kernel, project = member("b", is_writable=True)
     with (project / "large.bin").open("wb") as file:

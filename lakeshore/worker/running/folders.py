@@ -93,7 +93,13 @@ class Folders:
             return refusal
         if rules.job_folders and (note := job_folder.why_elsewhere(self._state.envelope)):
             self._state.note(note)
-        return self._call_viewing(mount, None)
+        try:
+            return self._call_viewing(mount, None)
+        finally:
+            if rules.remote is not None and "record" in cfg:
+                from lakeshore.worker.running.kept_uploads import upload  # only a server's jobs need it
+
+                upload(self._state, self._uploads.attach)
 
     def _call_viewing(self, mount: Mount | None, relocate: MoveCall | None) -> Done | Failed:
         """Call a job of the magics with its view of the files. Any other may write them unseen."""
