@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.base.file_names import is_usable_path
+from lakeshore.base.file_names import is_same_file, is_usable_path
 from lakeshore.base.gpu_reports import USABLE, GpuReport
 from lakeshore.base.text import plural
 
@@ -194,7 +194,7 @@ def _read(stamps: tuple[tuple[str, int], ...]) -> Inventory:
         found = distributions_in(folder)
         if found:
             paths.append(folder)
-        elif _is_working_directory(folder):
+        elif is_same_file(folder, "."):
             continue
         for name, (version, _) in found.items():
             packages.setdefault(name, version)
@@ -223,13 +223,6 @@ def _names_in(folder: str) -> list[str]:
         return os.listdir(folder)  # noqa: PTH208 - faster
     except OSError:  # such as a zip file
         return []
-
-
-def _is_working_directory(folder: str) -> bool:
-    try:
-        return Path(folder).samefile(".")
-    except OSError:
-        return False
 
 
 def _version_in(place: Path) -> str:

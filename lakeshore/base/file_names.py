@@ -43,3 +43,11 @@ def ignores_case(folder: str | Path) -> bool:
         if other := min({name.swapcase() for name in names} - names, default=None):
             return os.path.lexists(Path(folder, os.fsdecode(other)))
     return sys.platform in ("darwin", "win32")
+
+
+def is_same_file(first: str, second: str) -> bool:
+    """Return whether two paths are equal, or lead to the same file."""
+    try:
+        return first == second or Path(first).samefile(second)
+    except (OSError, ValueError):
+        return False

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.base import posix
+from lakeshore.base.file_names import is_same_file
 from lakeshore.errors import LakeshoreError
 
 _INTERPRETERS: Final = ("python", "python3")
@@ -83,10 +84,10 @@ def on_main_thread() -> Iterator[None]:
 
 def _placed(folder: str, entries: list[str], *, is_new_first: bool) -> list[str]:
     """Put a directory ahead of every other that has one of the `_PROGRAMS`, and move it no further."""
-    if is_new_first and not any(_is_same(entry, folder) for entry in entries):
+    if is_new_first and not any(is_same_file(entry, folder) for entry in entries):
         return [folder, *entries]
     for at, entry in enumerate(entries):
-        if _is_same(entry, folder):
+        if is_same_file(entry, folder):
             return entries
         if _has_any(entry, _PROGRAMS):
             return [*entries[:at], folder, *entries[at:]]
@@ -97,11 +98,13 @@ def _own_folder(entries: Sequence[str]) -> str | None:
     """Return the directory with this interpreter's programs, or None if `entries` lead to those already."""
     folder = os.path.join(sys.prefix, "bin")  # `sys.executable` may be a link from any directory
     is_virtual = sys.prefix != sys.base_prefix
-    if is_virtual or (not _is_system(folder) and _is_same(os.path.join(folder, "python"), sys.executable)):
+    if is_virtual or (
+        not _is_system(folder) and is_same_file(os.path.join(folder, "python"), sys.executable)
+    ):
         return folder
     scripts = _installed_scripts()
     wanted = dict.fromkeys(_INTERPRETERS, sys.executable) | scripts
-    if all(_is_same(_found(name, entries), file) for name, file in wanted.items()):
+    if all(is_same_file(_found(name, entries), file) for name, file in wanted.items()):
         return None
     return _launchers(scripts)
 
@@ -145,10 +148,3 @@ def _has_any(folder: str, names: Sequence[str]) -> bool:
 
 def _is_system(folder: str) -> bool:
     return os.path.normpath(folder) in _SYSTEM
-
-
-def _is_same(first: str, second: str) -> bool:
-    try:
-        return first == second or Path(first).samefile(second)
-    except (OSError, ValueError):
-        return False

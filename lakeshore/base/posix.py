@@ -163,7 +163,7 @@ def lock_if_free(file: int | IO[Any]) -> bool:
     return True
 
 
-def read_file(path: str) -> bytes | None:
+def read_file(path: str | Path) -> bytes | None:
     """Return the content of a file, or None if it cannot be read."""
     try:
         with open(path, "rb", buffering=0) as file:  # noqa: PTH123 - twice as fast

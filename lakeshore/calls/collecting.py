@@ -63,7 +63,6 @@ class CallCollector(Collector):
         self.code = Code("", tree, compiled, reads, set(), set(), False, set(), [], has_magics=False)
         self.own = Modules.of(SimpleNamespace(user_ns=table.namespace), self.code)
         super().__init__(hidden, table, _NothingHeld(), self.own.origins)
-        self._roots = roots
         self._variables |= roots
         own = {id(getattr(sys, name)): Call(getattr, (sys, name)) for name in ("modules", "path")}
         self._variables |= {name: own[id(each)] for name, each in self._variables.items() if id(each) in own}

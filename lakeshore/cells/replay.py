@@ -6,7 +6,6 @@ import contextlib
 import logging
 import os
 import pickle
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, cast
@@ -20,7 +19,7 @@ from lakeshore.cells.shell import JobShell
 from lakeshore.errors import LakeshoreError
 from lakeshore.tracking import accesses
 from lakeshore.tracking.outside import Outside
-from lakeshore.worker import output
+from lakeshore.worker import os_process, output
 
 _OUTPUT: Final = frozenset({"write", "show", "display", "output", "clear", "record", "observe", "progress"})
 
@@ -89,14 +88,14 @@ def _apart_from_the_cell(shell: JobShell, sink: output.Sink) -> Iterator[None]:
 @contextlib.contextmanager
 def _discarding(descriptor: int) -> Iterator[None]:
     """Discard a stream in the block. If `sys.stdout` were replaced, a new log handler would keep that."""
-    _flush()
+    os_process.flush_streams()
     original = os.dup(descriptor)
     try:
         with Path(os.devnull).open("wb") as nothing:
             os.dup2(nothing.fileno(), descriptor)
         yield
     finally:
-        _flush()
+        os_process.flush_streams()
         os.dup2(original, descriptor)
         os.close(original)
 
@@ -115,12 +114,6 @@ def _without_logs_outside(*folders: str) -> Iterator[None]:
                 handler.addFilter(reject)
                 stack.callback(handler.removeFilter, reject)
         yield
-
-
-def _flush() -> None:
-    for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(Exception):  # a statement may have closed or replaced it
-            stream.flush()
 
 
 def _set_states(states: dict[str, bytes]) -> None:

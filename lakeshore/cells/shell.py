@@ -7,7 +7,6 @@ import atexit
 import contextlib
 import gc
 import importlib
-import linecache
 import os
 import sys
 import warnings
@@ -29,6 +28,7 @@ from lakeshore.cells.request import Cell, CellSource, sources_of
 from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.settings import arguments, process_settings
 from lakeshore.cells.settings.shown_warnings import ShownWarnings
+from lakeshore.functions.source import show_texts
 from lakeshore.wire.parcel_records import SHELL, Kind, label_of
 from lakeshore.worker import display, output, patches
 
@@ -241,8 +241,7 @@ def reload_in_place(module: ModuleType) -> None:
 def register_sources(shell: Any, sources: Mapping[str, CellSource]) -> None:
     """Let tracebacks and `inspect` find the text and the number of cells that ran in another process."""
     for file, source in sources.items():
-        lines = [f"{line}\n" for line in source.text.split("\n")]
-        linecache.cache[file] = (len(source.text), None, lines, file)
+        show_texts({file: source.text})
         if source.number is not None:
             getattr(shell.compile, "_filename_map", {})[file] = source.number
 

@@ -13,6 +13,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore.analysis.modules import location_of, namespace_of
+from lakeshore.base import posix
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.locks import RLock
 from lakeshore.errors import TransportError
@@ -111,7 +112,7 @@ def _import(build: Build) -> None:
         )
     # With the original file, running the cell again gives the same module, and thus the same classes.
     file = Path(build.file)
-    if not _has_content(file, build.binary):
+    if posix.read_file(file) != build.binary:
         file = Path(_folder().name, build.name + suffix)
         file.unlink(missing_ok=True)  # overwriting a library that was loaded before would crash the process
         file.write_bytes(build.binary)
@@ -122,13 +123,6 @@ def _import(build: Build) -> None:
     spec.loader.exec_module(module)
     sys.modules[build.name] = module
     _builds[str(file)] = build
-
-
-def _has_content(file: Path, content: bytes) -> bool:
-    try:
-        return file.read_bytes() == content
-    except OSError:
-        return False
 
 
 @functools.cache

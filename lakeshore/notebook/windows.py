@@ -26,11 +26,11 @@ def ensure_worker(plane: Plane, queue: str) -> None:
         detached_workers.ensure_for_submit(plane, queue)
 
 
-def require_cell_worker(plane: Plane, queue: str, what: str, instead: str) -> None:
+def require_cell_worker(plane: Plane, queue: str) -> None:
     """Raise `NotSupported` if a cell's job would need a worker process on Windows. See `posix.require`."""
     if not needs_thread(plane):
         return
     now = time.time()
     if not any(share_of(row["worker_id"]) is None and is_present(row, now) for row in plane.workers(queue)):
         elsewhere = "or choose a control plane that has a worker on Linux with %lakeshore plane URL."
-        posix.require(what, f"Alternatively, {instead}, {elsewhere}")
+        posix.require("%%lakeshore run", f"Alternatively, use %%lakeshore submit, {elsewhere}")

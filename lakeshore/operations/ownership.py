@@ -6,10 +6,11 @@ That owner is the user of a personal token, unless a command has ``--owner``. Ot
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any, Final
 
+from lakeshore.base.patching import Assigned
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.owners import check_user, user_of
@@ -20,16 +21,11 @@ _KEY_MARK: Final = "@"
 _chosen: Final[ContextVar[str | None]] = ContextVar("lakeshore_owner", default=None)
 
 
-@contextlib.contextmanager
-def selecting(owner: str | None) -> Iterator[None]:
+def selecting(owner: str | None) -> Assigned[str | None]:
     """Apply the value of ``--owner`` during the block. Raise `ValueError` if it is not a user name."""
     if owner not in (None, EVERYONE):
         check_user(owner, "--owner")
-    earlier = _chosen.set(owner)
-    try:
-        yield
-    finally:
-        _chosen.reset(earlier)
+    return Assigned(_chosen, owner)
 
 
 def selected_owner(plane: Plane) -> str | None:

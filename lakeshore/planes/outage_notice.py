@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
+
+from lakeshore.base.patching import Assigned
 
 QUIET_SECONDS: Final = 1.5
 """A shorter outage is not announced. With the pauses between attempts, a notice takes up to twice as long."""
@@ -21,14 +23,9 @@ class _Listener:
 _listener: ContextVar[_Listener | None] = ContextVar("lakeshore_outage_listener", default=None)
 
 
-@contextlib.contextmanager
-def announcing_outages(show: Callable[[str], None]) -> Iterator[None]:
+def announcing_outages(show: Callable[[str], None]) -> AbstractContextManager[None]:
     """Call `show` once with a message if a request of this thread keeps failing within the block."""
-    token = _listener.set(_Listener(show))
-    try:
-        yield
-    finally:
-        _listener.reset(token)
+    return Assigned(_listener, _Listener(show))
 
 
 def note_retry(url: str, seconds: float) -> None:

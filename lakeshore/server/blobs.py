@@ -136,19 +136,15 @@ class FileStore:
             self.blobs.put(key.record, file)
         return record
 
-    def sweep(self, ns: str, is_gone: Callable[[str, str], bool], *, seconds: float = _SWEEP_SECONDS) -> int:
+    def sweep(self, ns: str, is_gone: Callable[[str, str], bool]) -> int:
         """Remove old uploads, keys for which `is_gone(storage, key)` is true, and unreferenced content.
-
-        Parameters
-        ----------
-        seconds : float
-            Anything younger than this is kept, because its job or key may not have been written yet.
 
         Returns
         -------
         int
             The number of bytes freed.
         """
+        seconds = _SWEEP_SECONDS  # anything younger stays, since its job or key may not have been written yet
         folder = hash_names("ns", ns)
         self.blobs.tidy(f"{folder}/uploads", UPLOAD_SECONDS)
         released = set()

@@ -33,11 +33,8 @@ _PLAIN_PICKLE: Final = frozenset(
         "sources",
         "modules",
         "uses",
-        "project",
     }
 )
-_PLAIN_PROJECT: Final = frozenset({"machine", "submitter", "path", "n_first", "at", "copied"})
-"""A project with only these has no sources, changes or settings that a worker would have to apply."""
 _PLAIN_OPTIONS: Final = frozenset(
     {"name", "retries", "backoff", "timeout", "log", "logging", "params", "code", "sweep", "identity"}
 )
@@ -88,8 +85,7 @@ def is_plain_call(fn: Mapping[str, Any], cfg: Mapping[str, Any], *packed: bytes)
         case {"kind": "ref", "module": str(module)}:
             is_plain = fn.keys() <= _PLAIN_REFERENCE and module.partition(".")[0] != "lakeshore"
         case {"kind": "pickle", "blob": bytes(blob)}:
-            is_plain = fn.keys() <= _PLAIN_PICKLE and _PLAIN_PROJECT.issuperset(fn.get("project", ()))
-            is_plain = is_plain and _OWN_MODULE.search(blob) is None
+            is_plain = fn.keys() <= _PLAIN_PICKLE and _OWN_MODULE.search(blob) is None
         case _:
             return False
     return is_plain and cfg.keys() <= _PLAIN_OPTIONS and all(map(_has_plain_types, packed))

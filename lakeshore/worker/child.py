@@ -268,7 +268,7 @@ class Reports:
     ) -> bool:
         """Send a checkpoint, or a part of one if `more` is set. With `wait`, return whether it was stored."""
         if is_snapshot:
-            _flush_streams()
+            os_process.flush_streams()
         with self._cancel.shield(), self._asking:
             if self.closed:
                 return False
@@ -301,7 +301,7 @@ class Reports:
 
     def rewind(self) -> None:
         """Return the log and the curves to the snapshot that was read."""
-        _flush_streams()
+        os_process.flush_streams()
         self._ask("rewind")
 
     def start_over(self) -> None:
@@ -312,7 +312,7 @@ class Reports:
         """Report that the job has stopped after saving its state, and kill this process."""
         self._cancel.close()
         try:
-            _flush_streams()
+            os_process.flush_streams()
             self.close()
             self.end("leaving")
         finally:
@@ -626,7 +626,7 @@ class ChildMain:
         gpu_failure = gpu_use.failure()
         if script is not None and script.has_ended:
             script.free_objects()
-        _flush_streams()
+        os_process.flush_streams()
         with contextlib.suppress(OSError):  # the job may have removed it
             os.chdir(self._directory)
         reports.close()
@@ -743,14 +743,6 @@ def _exit_despite(left: list[threading.Thread]) -> None:
     if any(each.is_alive() for each in left):
         atexit._run_exitfuncs()
         os._exit(0)
-
-
-def _flush_streams() -> None:
-    for stream in (sys.stdout, sys.stderr):
-        try:
-            stream.flush()
-        except (OSError, ValueError, AttributeError):  # the job closed or replaced it
-            continue
 
 
 def _die_with_parent(parent: int) -> None:

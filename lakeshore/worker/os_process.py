@@ -236,6 +236,13 @@ def shell() -> Any:
     return kind.instance() if kind is not None and kind.initialized() else None
 
 
+def flush_streams() -> None:
+    """Flush `sys.stdout` and `sys.stderr`."""
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(OSError, ValueError, AttributeError):  # the job closed or replaced it
+            stream.flush()
+
+
 def tee_to(stream: Any) -> Callable[[str], object]:
     """Return a function that writes a copy of the jobs' output to `stream`."""
     stream = getattr(stream, "original", stream)  # an OutputStream would write to the job's log

@@ -94,7 +94,7 @@ class Run:
     def run(self, header: str, body: str, number: str) -> BaseException | None:
         """Run the cell. Return the error that it raised, or None."""
         __tracebackhide__ = True
-        require_cell_worker(self._plane, self._queue, "%%lakeshore run", "use %%lakeshore submit")
+        require_cell_worker(self._plane, self._queue)
         if self._options.fresh and self._options.attach is not None:
             raise UsageError(
                 "--fresh starts a new job and --attach reuses an earlier one. Pass only one of them."

@@ -20,6 +20,7 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Final
 
+from lakeshore.base.patching import Assigned
 from lakeshore.functions.self_checks import SelfCheck, expect
 
 SAFE_DEPTH: Final = 25_000
@@ -37,12 +38,8 @@ def safe_depth() -> Iterator[None]:
     if sys.version_info >= (3, 12) or _is_limited.get():
         yield
         return
-    with _thread_limit() if CHECK.passes() else _process_limit():
-        token = _is_limited.set(True)
-        try:
-            yield
-        finally:
-            _is_limited.reset(token)
+    with _thread_limit() if CHECK.passes() else _process_limit(), Assigned(_is_limited, True):
+        yield
 
 
 @contextlib.contextmanager

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from lakeshore.analysis import modules
 from lakeshore.analysis.modules import Location, namespace_of
 from lakeshore.analysis.source_scan import strings_in
-from lakeshore.base import caching
+from lakeshore.base import caching, posix
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.functions.project.bundle import Bundle, ModuleSource
 from lakeshore.functions.project.import_path import has_entry, own_path, stamp_of
@@ -99,9 +99,8 @@ def source_of(name: str) -> ModuleSource | None:
         origin = current_origin(name)
         if origin.source or location.file is None or origin.stamp is not None:
             return ModuleSource(file, origin.source, short_id(origin.outline), modules.is_installed(module))
-    try:
-        source = b"" if location.file is None else Path(location.file).read_bytes()
-    except OSError:  # the job reports the missing module
+    source = b"" if location.file is None else posix.read_file(location.file)
+    if source is None:  # the job reports the missing module
         return None
     return ModuleSource(file, source, is_editable=modules.is_installed_package(name.partition(".")[0]))
 

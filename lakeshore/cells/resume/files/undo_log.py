@@ -118,9 +118,8 @@ def _new_table(path: Path) -> mmap.mmap | bytearray:
 
 def read_number(table: Path, index: int) -> int | None:
     """Return an entry of a table, or None if the table is missing."""
-    try:
-        numbers = table.read_bytes()
-    except OSError:
+    numbers = posix.read_file(table)
+    if numbers is None:
         return None
     start = index * _NUMBER_BYTES
     return int.from_bytes(numbers[start : start + _NUMBER_BYTES], signed=True)
