@@ -13,6 +13,7 @@ from typing import Final
 
 from lakeshore import settings
 from lakeshore.base import copying, posix
+from lakeshore.base.file_version import FileVersion
 from lakeshore.base.text import some
 from lakeshore.ids import time_of
 from lakeshore.job_files.journal import FOLDER, Entry, Journal
@@ -47,7 +48,7 @@ class OutdatedReads:
 
 def _state(path: str) -> State | None:
     status = status_of(path)
-    return status and (status.st_size, status.st_mtime_ns)
+    return status and FileVersion.of(status).portable
 
 
 def _walk(top: str) -> Iterator[str]:

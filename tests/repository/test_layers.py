@@ -64,7 +64,7 @@ NAMES_A_LIBRARY = {
     "cells/arrays.py": "numpy",  # shared memory is described by arrays, also that of tensors
     "cells/parameters.py": "omegaconf pydantic",  # it reads the fields of configurations
     "shipping/configurations.py": "gin",  # a file extension
-    "operations/project_files.py": "gin",  # likewise
+    "job_files/view.py": "gin duckdb",  # likewise
     "cli/output.py": "rich pandas",  # it draws with rich, and prints a table as a result
     "functions/track.py": "rich",
     "metrics/lines.py": "keras safetensors",  # it parses text, which may come from another program
@@ -333,13 +333,15 @@ def test_there_is_one_import_hook() -> None:
     assert [file for file in finders if "/shipping/" not in file and "/calls/" not in file] == [
         "lakeshore/base/integrations/imports.py",
         "lakeshore/base/own_code.py",
+        "lakeshore/job_files/patches.py",  # it also runs in programs that lack lakeshore
     ]
 
 
 def test_locks_come_from_one_module() -> None:
     made = re.compile(r"threading\.R?Lock\(|from threading import .*Lock")
     assert [name(path) for path in LIBRARY if made.search(path.read_text("utf-8"))] == [
-        "lakeshore/base/locks.py"
+        "lakeshore/base/locks.py",
+        "lakeshore/job_files/patches.py",  # as above
     ]
 
 

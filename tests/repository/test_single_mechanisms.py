@@ -69,7 +69,8 @@ def test_objects_are_searched_in_one_place() -> None:
 def test_the_version_of_a_file_is_defined_in_one_place() -> None:
     # These check the store's own files. The first writes marks into their times, and the second is hot.
     of_the_store = {"planes/content/folder.py", "planes/sqlite/files.py"}
-    assert files_with(is_version, "time_ns") - of_the_store == {"base/file_version.py"}
+    # The view also runs in programs that lack lakeshore.
+    assert files_with(is_version, "time_ns") - of_the_store == {"base/file_version.py", "job_files/view.py"}
 
 
 def test_only_shipping_and_the_loader_of_calls_find_the_users_modules() -> None:
@@ -77,6 +78,7 @@ def test_only_shipping_and_the_loader_of_calls_find_the_users_modules() -> None:
     assert {name for name in found if not name.startswith(("shipping/", "calls/"))} == {
         "base/own_code.py",  # it only finds lakeshore's modules
         "base/integrations/imports.py",
+        "job_files/patches.py",  # it also runs in programs that lack lakeshore
     }
 
 

@@ -93,6 +93,11 @@ class Folders:
             return refusal
         if rules.job_folders and (note := job_folder.why_elsewhere(self._state.envelope)):
             self._state.note(note)
+        if "record" not in cfg and (swept := self._swept()):  # release 0.6.0 has stored a baseline instead
+            from lakeshore.shipping.own_folders.running import own_folder, tree_for
+
+            with own_folder(swept, tree_for(swept, settings.home())):
+                return self._call(mount, None)
         try:
             return self._call_viewing(mount, None)
         finally:
@@ -104,7 +109,7 @@ class Folders:
     def _call_viewing(self, mount: Mount | None, relocate: MoveCall | None) -> Done | Failed:
         """Call a job of the magics with its view of the files. Any other may write them unseen."""
         state = self._state
-        has_view = "record" in state.envelope.cfg or "own_folder" in state.envelope.cfg
+        has_view = "record" in state.envelope.cfg
         if has_view and state.rules.is_child and state.rules.allow_pickled and working_folder():
             from lakeshore.worker.running.project_view import following  # a plain call does without it
 

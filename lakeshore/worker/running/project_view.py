@@ -220,7 +220,7 @@ def _sent_record(state: RunState, folder: Path) -> str:
 def _job_of(state: RunState, undo: contextlib.ExitStack) -> Job:
     cfg, id = state.envelope.cfg, state.claimed.id
     now = time.time()
-    record: Any = cfg.get("record") or {"file": "", "at": now}
+    record = cfg["record"]
     is_near = job_folder.folder_of(cfg) is not None or job_folder.submitters_folder(cfg) is not None
     roots, file = [os.getcwd()], record["file"]  # noqa: PTH109 - a string
     home = settings.home()
