@@ -34,12 +34,13 @@ def measure() -> None:
         shell.run_cell(each).raise_error()
     os.chdir(project)
     seconds = []
-    for n in range(6):
+    for n in range(10):
         Path("config.yaml").write_text(f"seed: {n}")
-        began = time.perf_counter()
+        began = time.perf_counter(), time.process_time()
         shell.run_cell(cell).raise_error()
-        seconds.append(time.perf_counter() - began)
-    print(f"first {seconds[0]:.3f} s, after an edit {statistics.median(seconds[1:]):.3f} s")
+        seconds.append((time.perf_counter() - began[0], time.process_time() - began[1]))
+    later = map(statistics.median, zip(*seconds[1:], strict=True))
+    print("first {:.3f} s ({:.3f} s of CPU), after an edit {:.3f} s ({:.3f} s)".format(*seconds[0], *later))
 
 
 def main() -> None:
