@@ -77,7 +77,12 @@ class _View(View):
         for caller in () if path in self.shared else callers.callers():
             site = caller.site if caller.is_users else None
             collects = site and path.endswith(appends.RESULTS) and intentions.collects(site)
-            counts = site and is_numbered and (intentions.probes(site) or intentions.counts(site))
+            counts = (
+                site
+                and self.siblings
+                and is_numbered
+                and (intentions.probes(site) or intentions.counts(site))
+            )
             if collects or counts or str(caller.namespace.get("__name__")).startswith(LISTS_RUNS):
                 self.shared.add(path)
         return path in self.shared
