@@ -488,8 +488,10 @@ class _Installer:
     def _patch(self, module: str) -> None:
         for target, rule in self._rules.pop(module, {}).items():
             *owners, name = target.partition(":")[2].split(".")
-            owner = getattr(sys.modules[module], owners[0], None) if owners else sys.modules[module]
-            original = getattr(owner, name, None)
+            found = sys.modules[module]
+            names = vars(found) if type(found) is type(sys) else {}  # a lazy module or a stub may raise
+            owner = names.get(owners[0]) if owners else found
+            original = getattr(owner, name, None) if owners else names.get(name)
             if original is None or isinstance(original, _Patched):
                 continue
             patched = _Patched(original, rule, target)

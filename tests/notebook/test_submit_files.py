@@ -141,16 +141,16 @@ def test_a_call_of_the_api_may_have_changed_the_file_too(one):
     assert "cannot tell whether you or a job" in error_of(one)
 
 
-def test_a_cell_gets_the_module_of_its_own_submission(one):
-    one.enter({"late.py": "N = 1", "c.txt": "1"})
+def test_a_cell_gets_the_module_of_its_own_submission(three):
+    three.enter({"late.py": "N = 1", "c.txt": "1"})
     cell = "%%lakeshore run q --fresh {}\nimport runpy\nn = __import__('la' + 'te').N, open('c.txt').read()"
-    with one.busy():
-        one.ok(cell.format("--background"), "first = _lakeshore")
-        one.write({"late.py": "N = 2", "c.txt": "2"})
-    one.ok("%lakeshore load first")
-    assert one.kernel.value("n") == (1, "1")
-    one.ok(cell.format(""))
-    assert one.kernel.value("n") == (2, "2")
+    three.ok("%lakeshore pause q")
+    three.ok(cell.format("--background"), "first = _lakeshore")
+    three.write({"late.py": "N = 2", "c.txt": "2"})
+    three.ok("%lakeshore resume q", "%lakeshore load first")
+    assert three.kernel.value("n") == (1, "1")
+    three.ok(cell.format(""))
+    assert three.kernel.value("n") == (2, "2")
 
 
 def test_a_sweeps_panel_names_the_files_that_were_read_in_an_earlier_version(one):
