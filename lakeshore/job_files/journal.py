@@ -36,6 +36,8 @@ class Entry(NamedTuple):
         Whether the project has got this version.
     before : str
         Where the project's previous version is kept. It is empty if there was none, or else `UNKNOWN`.
+    outdated : str
+        The digest of the job's recorded version, if the user has edited the file since.
     """
 
     at: float
@@ -46,6 +48,7 @@ class Entry(NamedTuple):
     continues: bool = False
     is_placed: bool = True
     before: str = UNKNOWN
+    outdated: str = ""
 
 
 def has_locked(descriptor: int, *, waits: bool = True) -> bool:

@@ -13,7 +13,7 @@ import shutil
 import stat
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from importlib.machinery import SourceFileLoader
 from types import MethodType
 from typing import Any
@@ -66,6 +66,25 @@ def is_recorded(file: str) -> bool:
     return view is not None and bool(ask(lambda: os.path.realpath(file) in view.recorded))
 
 
+def will_replace(file: str) -> bool:
+    """Return whether the running job's view gives a file a new inode when the job truncates it."""
+    view = _State.view
+    path = view and _key(view, file)
+    return bool(view and path and not ask(view.is_for_all, path))
+
+
+def environment_for(given: Mapping[bytes, Any]) -> dict[bytes, bytes]:
+    """Return the variables that a program needs for the running job's view, besides the `given` ones."""
+    path = os.fsdecode(given.get(b"PYTHONPATH", ""))
+    variables = {} if _State.view is None else programs.variables_of(_State.view, path)
+    return {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
+
+
+def _quietly(function: Callable[..., Any], *args: Any) -> Any:
+    with _State.quiet():
+        return function(*args)
+
+
 def _aloud(event: str, *args: Any) -> None:
     """Tell the other observers of a change that the view is about to make quietly."""
     with real_files():
@@ -100,7 +119,11 @@ class _Patched:
         view = _State.view
         if view is None or _thread.is_busy or (keywords and _is_relative(keywords)):
             return self._original(*args, **keywords)
-        return self._rule(view, self._original, *args, **keywords)
+        __tracebackhide__ = True
+        try:
+            return self._rule(view, self._original, *args, **keywords)
+        except OSError as error:  # as without a view, the traceback ends in the caller
+            raise error.with_traceback(None) if self._name.startswith(("os:", "builtins:", "io:")) else error  # noqa: B904
 
     def __get__(self, instance: Any, owner: Any = None) -> Any:
         return (
@@ -145,9 +168,11 @@ def _open(view: View, original: Any, file: Any, mode: str = "r", *args: Any, **k
         """The file keeps its name, and its audit event comes before any change."""
         assert path is not None
         target = _target(view, path, flags, name)
-        if target == view.own(path):  # the view has just created it
-            flags &= ~os.O_EXCL
-        return int(ask(os.open, target, flags, 0o666) if target is not name else _open_real(name, flags))
+        if target is name:
+            return _open_real(name, flags)
+        return int(
+            ask(_open_version, target, path, flags & ~os.O_EXCL if target == view.own(path) else flags)
+        )
 
     if path and "x" in mode and ask(view.place_of, path):
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), os.fspath(file))
@@ -156,6 +181,18 @@ def _open(view: View, original: Any, file: Any, mode: str = "r", *args: Any, **k
         return original(file, mode, *args, **({**keywords, "opener": opener} if path else keywords))
     finally:
         _thread.opening = outer
+
+
+def _open_version(version: str, path: str, flags: int) -> int:
+    """Open a kept file, if possible by its link in the project. Snapshots ask a descriptor for its path."""
+    with contextlib.suppress(OSError):
+        descriptor = os.open(path, flags & ~(os.O_CREAT | os.O_TRUNC))
+        if is_same(os.fstat(descriptor), status_of(version)):
+            if flags & os.O_TRUNC:
+                os.ftruncate(descriptor, 0)
+            return descriptor
+        os.close(descriptor)
+    return os.open(version, flags, 0o666)
 
 
 def _open_descriptor(view: View, original: Any, path: Any, flags: int, *args: Any, **keywords: Any) -> Any:
@@ -200,7 +237,8 @@ def _native(
     """Give compiled code the path of the job's version. An empty `mode` is the next argument."""
     given: Any = args[position] if len(args) > position else named.get(keyword)
     path = _key(view, given)
-    if path is None:
+    is_one_file = not any(named[name] for name in named if name.startswith(("partition", "filesystem")))
+    if path is None or not is_one_file:
         return original(*args, **named)
     mode = mode or (args[position + 1] if len(args) > position + 1 else named.get("mode", "r"))
     flags = _flags_of("x" if mode == "w-" else mode)
@@ -306,7 +344,7 @@ class _Entry:
 def _mkdir(view: View, original: Any, path: Any, *args: Any, **keywords: Any) -> None:
     key = _key(view, path)
     is_hidden = key and ask(lambda: view.place_of(key) is None and os.path.isdir(key))
-    if key is not None and view.job.is_alone and not os.path.isdir(os.path.dirname(key)):
+    if key is not None and view.job.is_alone and not ask(view.place_of, os.path.dirname(key)):
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), os.fspath(path))
     if not is_hidden:
         original(path, *args, **keywords)
@@ -321,7 +359,9 @@ def _remove(view: View, original: Any, path: Any, **keywords: Any) -> None:
         return
     is_folder = original.__name__ == "rmdir"
     has_only_others = (
-        is_folder and not os.listdir(path) and ask(lambda: os.listdir(key) if os.path.isdir(key) else True)
+        is_folder
+        and not _quietly(os.listdir, path)
+        and ask(lambda: os.listdir(key) if os.path.isdir(key) else True)
     )
     _aloud("os.rmdir" if is_folder else "os.remove", os.fspath(path), -1)
 
@@ -335,7 +375,7 @@ def _remove(view: View, original: Any, path: Any, **keywords: Any) -> None:
 
 def _rename(view: View, original: Any, src: Any, dst: Any, **keywords: Any) -> None:
     old, new = _key(view, src), _key(view, dst)
-    if old == new or not os.path.lexists(src) or not os.path.isdir(os.path.dirname(os.path.abspath(dst))):
+    if old == new or not os.path.lexists(src) or not os.path.lexists(os.path.dirname(os.path.abspath(dst))):
         original(src, dst, **keywords)
         return
     is_folder = stat.S_ISDIR(os.lstat(src).st_mode)
@@ -346,7 +386,11 @@ def _rename(view: View, original: Any, src: Any, dst: Any, **keywords: Any) -> N
     if not is_folder:
         ask(_move_file, view, old, new, os.fsdecode(src), dst, original)
         return
-    names = [os.path.relpath(os.path.join(at, name), src) for at, _, files in os.walk(src) for name in files]
+    names = [
+        os.path.relpath(os.path.join(at, name), src)
+        for at, _, files in _quietly(list, os.walk(src))
+        for name in files
+    ]
     ask(view.journal.refresh)
     is_plain = ask(lambda: all(_is_placed(view, os.path.join(old, name)) for name in names if old))
     is_of_others = any(each.job != view.job.id for each in view.journal.of_path.get(new or "", ()))

@@ -34,14 +34,15 @@ def description_of(view: View) -> str:
     return os.path.join(view.job.folder, "running", f"{view.job.started_at!r}")
 
 
-def _variables(view: View, path: str) -> dict[str, str]:
+def variables_of(view: View, path: str) -> dict[str, str]:
+    """Return the environment variables for a program whose ``PYTHONPATH`` would be `path`."""
     entries = dict.fromkeys(filter(None, [startup, *path.split(os.pathsep)]))
     return {"PYTHONPATH": os.pathsep.join(entries), VARIABLE: description_of(view)}
 
 
 def _export(view: View) -> None:
     """Set the variables for new processes. The job does not see this in `os.environ`, and may undo it."""
-    for name, value in _variables(view, os.environ.get("PYTHONPATH", "")).items():
+    for name, value in variables_of(view, os.environ.get("PYTHONPATH", "")).items():
         os.putenv(name, value)
 
 
@@ -205,7 +206,7 @@ def execute(ask: Any, view: View, original: Any, process: Any, *args: Any) -> An
     )
     if env is not None:
         env = {os.fsdecode(name): value for name, value in env.items()}
-        env.update(_variables(view, os.fsdecode(env.get("PYTHONPATH", ""))))
+        env.update(variables_of(view, os.fsdecode(env.get("PYTHONPATH", ""))))
     _starting.append(process)
     try:
         process._lakeshore_program = program

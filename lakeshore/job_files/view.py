@@ -6,6 +6,7 @@ import contextlib
 import errno
 import functools
 import json
+import math
 import os
 import re
 import shutil
@@ -88,6 +89,7 @@ class View:
         is_in_home = self._roots[0].startswith(self._home)
         self._own_files = tuple(self._home + name for name in ((FOLDER, "records") if is_in_home else ("",)))
         self._named: set[str] = set()
+        self._edited_at: dict[str, float] = {}
         self.shared: set[str] = set()
         """The paths for which `is_shared` has been true."""
 
@@ -111,7 +113,7 @@ class View:
         if folder in self.plain_folders:
             return folder
         real = os.path.realpath(folder)
-        if real == folder and os.path.isdir(real):
+        if real == folder and status_of(real):  # `isdir` would count as a check of the job's
             self.plain_folders.add(real)
         return real
 
@@ -162,6 +164,8 @@ class View:
 
     def add(self, kind: str, path: str, **fields: Any) -> None:
         """Add an entry of this job to the journal."""
+        if path in self._edited_at and path in self.recorded:
+            fields["outdated"] = self.recorded[path][0]
         self.journal.add(Entry(0.0, self.job.id, self.job.order, kind, path, **fields))
 
     def is_earlier(self, entry: Entry) -> bool:
@@ -226,7 +230,14 @@ class View:
         """Return the job's version, which is None for that of its submission, and what has replaced it."""
         job = self.job
         own = [each for each in entries if each.job == job.id]
-        earlier = sorted(filter(self.is_earlier, entries), key=lambda each: (each.order, each.job))
+        # The user's edit between two submissions comes after the first job's write.
+        digests = ("", self.recorded[entries[0].path][0]) if is_recorded and entries else ("",)
+        earlier = [each for each in entries if self.is_earlier(each) and each.outdated in digests]
+        writers = {each.job for each in earlier}
+        busy = (
+            set(filter(self._is_running, writers)) if len(writers) > 1 else set()
+        )  # their files are unfinished
+        earlier.sort(key=lambda each: (each.job not in busy, each.order, each.job))
         version = next(reversed(own or earlier), None)
         if version is not None and not version.is_placed:
             return version, None
@@ -277,6 +288,8 @@ class View:
                 f"the submitted version, run `%lakeshore rerun {self.job.id}`. To use the present one, "
                 "submit the job again"
             )
+        if present is not None:
+            self._edited_at[path] = present.st_ctime
         return wanted
 
     def is_being_written(self, path: str, present: os.stat_result) -> bool:
@@ -284,8 +297,12 @@ class View:
         with contextlib.suppress(OSError):
             for name in os.listdir(os.path.join(self.job.folder, "jobs")) if present.st_nlink > 1 else ():
                 if is_same(present, status_of(self.journal.kept(name, path))):
-                    with open(os.path.join(self.journal.folder_of(name), "running"), "rb") as lock:
-                        return not has_locked(lock.fileno(), waits=False)
+                    return self._is_running(name)
+        return False
+
+    def _is_running(self, job: str) -> bool:
+        with contextlib.suppress(OSError), open(os.path.join(self.journal.folder_of(job), "running")) as lock:
+            return not has_locked(lock.fileno(), waits=False)
         return False
 
     def to_read(self, path: str) -> str:
@@ -332,11 +349,19 @@ class View:
         self.journal.refresh()
         written, present = self.journal.names_in.get(folder, set()), set(present)
         absent = sorted((written | self._recorded_in.get(folder, set())) - present)
-        doubtful = written & present if self.job.is_alone else ()
+        doubtful = written & present
+        if not self.job.is_alone:
+            histories = (self.journal.of_path.get(os.path.join(folder, name), ()) for name in doubtful)
+            doubtful = {os.path.basename(e.path) for found in histories for e in found if not e.is_placed}
         return (
             [name for name in absent if self.place_of(os.path.join(folder, name))],
             {name for name in doubtful if not self.place_of(os.path.join(folder, name))},
         )
+
+    def is_for_all(self, path: str) -> bool:
+        """Return whether all jobs must write a file in place."""
+        folder, name = os.path.split(path)
+        return bool(_LOCK.search(name)) or self.is_key(path) or not os.access(folder, os.W_OK)
 
     def to_write(self, path: str, flags: int) -> str:
         """Prepare for `os.open` with these flags, and return the file to open."""
@@ -349,9 +374,8 @@ class View:
             if flags & os.O_EXCL and place is not None:
                 return place
             is_mine = is_same(present, status_of(own))
-            folder, name = os.path.split(path)
-            is_for_all = _LOCK.search(name) or self.is_key(path) or not os.access(folder, os.W_OK)
-            if flags & os.O_APPEND and (place != own or is_mine or has_content(path, own, or_more=True)):
+            is_for_all = self.is_for_all(path)
+            if flags & os.O_APPEND and (place != own or is_mine):
                 self.note_change(path, "append")
                 return path
             if is_for_all or not flags & os.O_TRUNC:
@@ -367,7 +391,8 @@ class View:
                     self.add("write", path, is_placed=False, before=path)
                     return own
             entries = self.journal.of_path.get(path)
-            if is_mine and entries and entries[-1].job == self.job.id and not self.shared & {path}:
+            is_last = is_mine and entries and entries[-1].job == self.job.id and path not in self.shared
+            if is_last and present and present.st_nlink == 2:  # a further link is a backup for a snapshot
                 return own
             if present is None:  # most files are new, and need neither a draft nor a previous version
                 self.add("write", path, before="")
@@ -488,7 +513,7 @@ class View:
     def replace(self, path: str) -> bool:
         """Give the project the job's new version. Return False if it must be written in place instead."""
         own, present = self.own(path), status_of(path)
-        if present is not None and self.seen.get(path, ()) is None:  # it would undo an edit that it lacks
+        if present is not None and self._would_undo_edit(path):
             self.add("write", path, is_placed=False)
             return True
         continues = self._continues(path, present)
@@ -499,6 +524,13 @@ class View:
             os.unlink(own)
             return False
         return True
+
+    def _would_undo_edit(self, path: str) -> bool:
+        """Return whether the user has changed a file after the submission, and so after the job's write."""
+        is_edited = self.seen.get(path, ()) is None or self._edited_at.get(path, math.inf) < self.began_at
+        if is_edited:
+            self.announce(path)
+        return is_edited
 
     def _continues(self, path: str, present: os.stat_result | None) -> bool:
         has_read = present is not None and self.seen.pop(path, None) == version_of(present)
@@ -539,12 +571,13 @@ class View:
             self.note_change(path, "change")
             return
         self._may_write(path, present)
+        self.place_of(path)  # this finds an edit
         self._clear(own)
         if rename is None:
             shutil.copy2(source, own)
             if not self.replace(path):
                 shutil.copy2(source, path)
-        elif present is not None and self.seen.get(path, ()) is None:
+        elif present is not None and self._would_undo_edit(path):
             shutil.move(source, own)
             self.add("write", path, is_placed=False)
         else:
@@ -578,11 +611,11 @@ def version_of(status: os.stat_result | None) -> tuple[int, ...]:
     return () if status is None else (status.st_ino, status.st_size, status.st_mtime_ns)
 
 
-def has_content(path: str, other: str, *, or_more: bool = False) -> bool:
-    """Return whether a file has the content of another, and perhaps further bytes after that."""
+def has_content(path: str, other: str) -> bool:
+    """Return whether a file has the content of another."""
     with contextlib.suppress(OSError), open(path, "rb") as file, open(other, "rb") as wanted:
         while piece := wanted.read(1 << 20):
             if file.read(len(piece)) != piece:
                 return False
-        return or_more or not file.read(1)
+        return not file.read(1)
     return False

@@ -54,7 +54,8 @@ class Project:
         return self.plane.get(self.id)
 
     def rows(self):
-        return {file.parent: file.read_text() for file in self.root.rglob("rows.txt")}
+        found = self.root.rglob("rows.txt")
+        return {file.parent: file.read_text() for file in found if "job-files" not in file.parts}
 
 
 @pytest.fixture

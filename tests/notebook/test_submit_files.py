@@ -174,6 +174,25 @@ def test_a_replaced_file_keeps_its_mode_and_a_new_one_gets_its_directorys_group(
     assert (one.folder / "new.txt").stat().st_gid == group
 
 
+@pytest.mark.parametrize("text", ["READ['open']('c.yaml')", "'of the job'"])
+def test_an_edit_between_two_submissions_comes_after_the_first_jobs_write(one, text):
+    one.enter({"c.yaml": "1"}, TOOLS, f"def save(): WRITE['open']('c.yaml', {text})")
+    with one.busy():
+        one.submit("save()", "first")
+        one.write({"c.yaml": "2"})
+        one.submit("READ['open']('c.yaml')")
+    assert one.result() == (one.folder / "c.yaml").read_text() == "2"
+
+
+def test_the_workers_of_joblib_have_the_view_of_their_job(one):
+    pytest.importorskip("joblib")
+    one.enter({"c.yaml": "1"}, TOOLS, "from joblib import Parallel, delayed")
+    with one.busy():
+        one.submit("(lambda: Parallel(2)([delayed(Path('c.yaml').read_text)()]))()")
+        one.write({"c.yaml": "2"})
+    assert one.result() == ["1"]
+
+
 ACTS = """
 def act():
     def attempt(action, *args):
@@ -219,6 +238,11 @@ SAVES = {
     "open": ("WRITE['open'](name, me)", "READ['open'](name)"),
     "replace": ("WRITE['replace'](name, me)", "READ['copy'](name)"),
     "python": ("WRITE['python'](name, me)", "READ['python'](name)"),
+    "rows": ("open(name, 'w').close(); meet(0, me, other); open(name, 'a').write(me)", "READ['open'](name)"),
+    "pyarrow": (
+        "import pandas; pandas.DataFrame({me: [1]}).to_parquet(name)",
+        "min(pandas.read_parquet(name))",
+    ),
     "torch": ("import torch; torch.save(me, name)", "torch.load(name, mmap=True)"),
     "safetensors": (
         "import numpy, safetensors.numpy as st; st.save_file({me: numpy.ones(1)}, name)",
@@ -229,7 +253,7 @@ SAVES = {
 
 @pytest.mark.parametrize("way", SAVES)
 def test_parallel_jobs_reload_their_own_checkpoint(three, way):
-    if way in ("torch", "safetensors") and not importlib.util.find_spec(way):
+    if way in ("torch", "safetensors", "pyarrow") and not importlib.util.find_spec(way):
         pytest.skip(f"{way} is not installed")
     three.enter({}, TOOLS)
     three.ok(f"""

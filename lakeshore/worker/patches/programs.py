@@ -8,6 +8,7 @@ import importlib
 import itertools
 import os
 import subprocess
+import sys
 from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
@@ -74,9 +75,13 @@ def _is_unmarked(argv: Any) -> bool:
 def _spawn(attempt: Attempt, original: Function, path: Any, argv: Any, env: Any, **options: Any) -> Any:
     """Start a program with the mark, and record it."""
     given = _parsed(_inherited()) if env is None else env
-    variables = {name: value for name, value in given.items() if os.fsencode(name) != _NAME}
+    variables = {os.fsencode(name): value for name, value in given.items() if os.fsencode(name) != _NAME}
     if _is_unmarked(argv):
         return original(path, argv, variables, **options)
+    if files := sys.modules.get(
+        "lakeshore.job_files.patches"
+    ):  # loky, for one, passes a copy of `os.environ`
+        variables |= files.environment_for(variables)
     attempt.prepare()
     pid = original(path, argv, variables | {_NAME: attempt.mark.encode()}, **options)
     attempt.note(pid)

@@ -106,7 +106,7 @@ class _View(View):
             self._announced.add(path)
             name = os.path.relpath(path, self.job.roots[0])
             self._state.note(
-                f"{name} has changed since this job was submitted. The job reads the earlier version"
+                f"{name} has changed since this job was submitted. The job keeps its earlier version"
             )
 
     def begin(self) -> None:
@@ -273,8 +273,10 @@ def following(state: RunState, is_key: Callable[[Path], bool]) -> Iterator[None]
         for folder in (*reversed(description.parents[:3]),):
             folder.mkdir(mode=0o700, exist_ok=True)
         description.write_text(json.dumps(view.job._asdict()))
-        if state.claimed.fence > 1:
-            Path(view.journal.folder_of(view.job.id), "listing").unlink(missing_ok=True)
+        if state.claimed.fence > 1 and not state.rules.rank:
+            with contextlib.suppress(OSError):  # a rollback changes a file in place only if it has one link
+                kept.seal(view.journal, view.job.id, kept.versions_of(view.journal, view.job.id))
+                Path(view.journal.folder_of(view.job.id), "listing").unlink()
         if "own_folder" in state.envelope.cfg:
             state.sink.variables(workspace_frames(WorkspaceReport(area=os.fsencode(view.job.folder))))
         view.begin()

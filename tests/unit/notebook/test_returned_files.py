@@ -10,6 +10,7 @@ from unit.planes_http.real_server import RealServer
 
 from lakeshore import DispatchError, HttpDispatch, PlaneUnavailable
 from lakeshore.agent.job_files import job_file_routes
+from lakeshore.agent.layout import Layout
 from lakeshore.cell_jobs.fetch import bring_back
 from lakeshore.cell_jobs.returned import download, mentions
 from lakeshore.cells.stored import Stored
@@ -29,7 +30,7 @@ def server(home, tmp_path, monkeypatch):
         (tmp_path / name).mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "local/project")
     with RealServer() as server:
-        server.app.routes.extend(job_file_routes(server.app.context))
+        server.app.routes.extend(job_file_routes(server.app.context, Layout(tmp_path)))
         yield server
 
 

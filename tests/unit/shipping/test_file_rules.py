@@ -12,6 +12,7 @@ from unit.planes_http.real_server import RealServer
 
 from lakeshore import HttpDispatch
 from lakeshore.agent.job_files import job_file_routes
+from lakeshore.agent.layout import Layout
 from lakeshore.cell_jobs import fetch
 from lakeshore.cell_jobs.returned.delivery import JobFiles
 from lakeshore.cells.stored import Stored
@@ -49,7 +50,7 @@ class JobHost:
         self.near = near
         self.far = home / "host"
         server = stack.enter_context(RealServer())
-        server.app.routes.extend(job_file_routes(server.app.context))
+        server.app.routes.extend(job_file_routes(server.app.context, Layout(home)))
         self.plane = stack.enter_context(contextlib.closing(HttpDispatch(server.url)))
         self.said = []
 

@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from lakeshore.base import posix
 from lakeshore.cells.resume.files.paths import is_folder, size_of, version_of
+from lakeshore.job_files.patches import will_replace
 
 MOST_FILES: Final = 500
 """The number of files that are recorded after one snapshot. Each record costs a commit."""
@@ -279,10 +280,11 @@ class UndoLog:
         found = os.lstat(path)
         can_detach = found.st_nlink == 1 and posix.is_mine(found) and os.access(path, os.W_OK)
         will_detach = way == "truncate" and can_detach and found.st_size > _SMALL_BYTES
-        if way == "unlink" or will_detach:
+        gets_new_inode = way == "truncate" and found.st_size > _SMALL_BYTES and will_replace(path)
+        if way == "unlink" or will_detach or gets_new_inode:
             with contextlib.suppress(OSError):  # the directories are on different file systems
                 os.link(path, backup, follow_symlinks=False)
-                return will_detach
+                return will_detach and not gets_new_inode
         if found.st_size <= self._room_bytes:
             self._room_bytes -= found.st_size
             # A partial copy does not have the recorded version.
