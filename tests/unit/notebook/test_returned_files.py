@@ -107,7 +107,7 @@ def test_an_interrupted_download_leaves_no_outdated_file_and_resumes(job, monkey
     assert "%lakeshore fetch 1" in bring_back(ROW, stored)[0]
     assert not Path("model").exists()
     assert download.download(stored.plane, list(read_pending().values()), is_exact=True) == {}
-    assert (local_files(), starts, read_pending()) == ({"model": "0123456789"}, [0, 0, 4, 0, 4, 8], {})
+    assert (local_files(), starts, read_pending()) == ({"model": "0123456789"}, [0, 0, 4, 0, 0, 4, 8], {})
 
 
 @pytest.mark.parametrize("batch_bytes", [4, BATCH_BYTES])
