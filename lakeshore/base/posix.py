@@ -168,5 +168,5 @@ def read_file(path: str | Path) -> bytes | None:
     try:
         with open(path, "rb", buffering=0) as file:  # noqa: PTH123 - twice as fast
             return file.readall()
-    except OSError:
+    except (OSError, RuntimeError):  # a job's view raises the latter if it cannot tell the version
         return None

@@ -278,7 +278,8 @@ class View:
         times = [(start, time.time()) for start in list(self.programs.values())]
         for entry in self.journal.others:
             is_relevant = entry.path in ("", path) and (entry.job == self.job.id or self.is_earlier(entry))
-            if entry.kind == "unseen" and is_relevant:
+            is_possible = entry.job or not path.endswith(".py")  # the calls of the API write no modules
+            if entry.kind == "unseen" and is_relevant and is_possible:
                 slack = 0.0 if entry.job else TICK_SECONDS  # see `note_unseen`
                 times.append((float(entry.before), time.time() if entry.path else entry.at + slack))
         if changed and any(start <= changed.st_ctime <= end for start, end in times):
