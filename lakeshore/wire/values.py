@@ -652,7 +652,10 @@ def _reason(error: Exception, data: bytes | bytearray | memoryview) -> str:
     if type(data) is not bytes and not isinstance(data, (bytearray, memoryview)):
         return f"expected bytes, got {type(data).__name__}"
     if isinstance(error, ImportError):
-        return f"it needs a package that is not installed ({error}). Install the package that provides it"
+        from lakeshore.base.integrations.registry import packages  # any other may be the user's own
+
+        fix = f"it: pip install {error.name}" if error.name in packages() else "the package that provides it"
+        return f"it needs a package that is not installed ({error}). Install {fix}"
     if isinstance(error, msgpack.exceptions.StackError):
         return _TOO_DEEP
     if isinstance(error, msgpack.exceptions.ExtraData):
