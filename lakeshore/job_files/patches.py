@@ -66,6 +66,11 @@ def is_recorded(file: str) -> bool:
     return view is not None and bool(ask(lambda: os.path.realpath(file) in view.recorded))
 
 
+def in_project(file: str) -> str:
+    """Return the project's path of a file that a library was given, which may be the job's version."""
+    return file if _State.view is None else file.removeprefix(_State.view.own(""))
+
+
 def will_replace(file: str) -> bool:
     """Return whether the running job's view gives a file a new inode when the job truncates it."""
     view = _State.view
@@ -240,11 +245,14 @@ def _native(
     is_one_file = not any(named[name] for name in named if name.startswith(("partition", "filesystem")))
     if path is None or not is_one_file:
         return original(*args, **named)
+    keeps_name = not mode  # an open file tells its name to the job, and to a snapshot
     mode = mode or (args[position + 1] if len(args) > position + 1 else named.get("mode", "r"))
     flags = _flags_of("x" if mode == "w-" else mode)
     flags &= ~(os.O_APPEND | os.O_CREAT) if flags & os.O_APPEND else -1  # HDF5 cannot open an empty file
     _aloud("open", os.fspath(given), None, flags)
     target = _target(view, path, flags, given)
+    if keeps_name and ask(lambda: is_same(status_of(target), status_of(path))):
+        target = given
     target = os.fsencode(target) if type(given) is bytes else target
     outer, _thread.opening = _thread.opening, os.fspath(given)
     try:

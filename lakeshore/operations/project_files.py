@@ -137,8 +137,8 @@ class ProjectFiles:
         if self._n_bytes > 2 * MOST_BYTES:
             return
         name = path.rpartition(os.sep)[2]
-        is_secret = may_be_credential if name.endswith((".txt", ".py")) else is_credential
-        if path in self._seen or is_secret(name):
+        is_secret = may_be_credential if name.endswith(".txt") else is_credential
+        if path in self._seen or is_secret(name.removesuffix(".py")):
             return
         try:
             status = os.stat(path)  # noqa: PTH116 - twice as fast

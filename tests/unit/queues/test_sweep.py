@@ -233,7 +233,7 @@ def test_values_of_an_earlier_attempt_do_not_remain(queue: SyncQueue) -> None:
 
 
 def test_much_is_read_in_parts(queue: SyncQueue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sweep, "JOBS_AT_ONCE", 2)
+    monkeypatch.setattr(sweep, "_JOBS_AT_ONCE", 2)
     monkeypatch.setattr("lakeshore.planes.store.changes.ANSWER_BYTES", 3000)
     ids = [queue.submit(thunk(len, "x" * 2000)) for _ in range(7)]
     work(queue)

@@ -16,6 +16,7 @@ from lakeshore.cells.resume.files import paths, undo_log
 from lakeshore.cells.resume.files.remains import Remains
 from lakeshore.cells.resume.files.undo_log import LoggedFile, UndoLog
 from lakeshore.cells.resume.files.writers import Writers, descriptor_of
+from lakeshore.job_files.patches import in_project
 from lakeshore.tracking import accesses
 from lakeshore.tracking.accesses import WRITING, Access
 from lakeshore.tracking.reads import MOST_FILES
@@ -356,8 +357,7 @@ class Observer:
         """Record the version in which native code has left a file."""
         with self.handling():
             if self.log is not None:
-                path = paths.target_of(given)
-                self.log.note_written(path, path)
+                self.log.note_written(paths.target_of(in_project(given)), paths.target_of(given))
 
     def _before_write(self, file: io.FileIO, data: Any) -> LoggedFile | None:
         # A snapshot is not observed, but the data that it flushes is the cell's.
