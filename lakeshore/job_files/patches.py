@@ -249,7 +249,8 @@ def _native(
     mode = mode or (args[position + 1] if len(args) > position + 1 else named.get("mode", "r"))
     flags = _flags_of("x" if mode == "w-" else mode)
     flags &= ~(os.O_APPEND | os.O_CREAT) if flags & os.O_APPEND else -1  # HDF5 cannot open an empty file
-    _aloud("open", os.fspath(given), None, flags)
+    if sys._getframe(2).f_globals.get("__name__") != "lakeshore.tracking.native":  # which has reported it
+        _aloud("open", os.fspath(given), None, flags)
     target = _target(view, path, flags, given)
     if keeps_name and ask(lambda: is_same(status_of(target), status_of(path))):
         target = given
