@@ -205,12 +205,16 @@ def _open_descriptor(view: View, original: Any, path: Any, flags: int, *args: An
     if key is None or flags & os.O_EXCL or ask(os.path.isdir, key):
         return original(path, flags, *args, **keywords)
     # This is how locks are made, so the file keeps its inode.
-    target = _target(view, key, flags & ~os.O_TRUNC, path)
-    outer, _thread.opening = _thread.opening, path
+    is_new = flags & os.O_CREAT and not ask(lambda: os.path.lexists(key) or view.place_of(key))
+    target = path if is_new else _target(view, key, flags & ~os.O_TRUNC, path)
+    outer, _thread.opening = _thread.opening, os.fspath(path)
     try:
-        return original(target, flags, *args, **keywords)
+        descriptor = original(target, flags, *args, **keywords)
     finally:
         _thread.opening = outer
+    if is_new:  # only afterwards, so that the call itself creates the file, with its mode
+        ask(view.note_found, key, is_new=True)
+    return descriptor
 
 
 def _open_real(name: Any, flags: int) -> int:

@@ -397,8 +397,12 @@ class View:
                 return own
             if present is None:  # most files are new, and need neither a draft nor a previous version
                 self.add("write", path, before="")
+                self._clear(own)
                 open(path, "ab").close()
-                return own if self._link_own(path) else path
+                with contextlib.suppress(OSError):  # the disk has no hard links
+                    _link(path, own)
+                # A watcher that has already removed the file must not find it again.
+                return own if status_of(own) or not status_of(path) else path
             self._create_own(path, present)
             return own if self.replace(path) else path
 
@@ -491,12 +495,10 @@ class View:
             os.mkdir(self.own(path))
         self.add("mkdir", path, before="")
 
-    def _link_own(self, path: str) -> bool:
+    def _link_own(self, path: str) -> None:
         self._clear(self.own(path))
         with contextlib.suppress(OSError):  # the job's end then makes a copy
             _link(path, self.own(path))
-            return True
-        return False
 
     def _keep_previous(self, path: str, present: os.stat_result | None) -> str:
         """Keep the project's version for the jobs that must still read it. Return `Entry.before`."""

@@ -23,7 +23,7 @@ def scale(x):
 """
 MEAN = "def mean(rows, n=1234):\n    total = n * 2\n    return total / len(rows)\n"
 SPIN = (
-    "def spin(n):\n    doubled = 2 * n\n    open('started', 'w').close()\n    while True: time.sleep(0.01)\n"
+    "def spin(n):\n    doubled = 2 * n\n    open('.started', 'w').close()\n    while True: time.sleep(0.01)\n"
 )
 
 
@@ -55,8 +55,8 @@ def submit(request):
 
 
 def interrupt_once_started(kernel):
-    wait_until((kernel.folder / "started").exists)
-    (kernel.folder / "started").unlink()
+    wait_until((kernel.folder / ".started").exists)
+    (kernel.folder / ".started").unlink()
     kernel.ok("%lakeshore interrupt _lakeshore")
     assert kernel.run("%lakeshore wait _lakeshore").error == "InvocationCancelled"
 
@@ -136,8 +136,8 @@ def test_an_interrupted_job_shows_where_it_was(kernel, q, header, ending):
 
 def test_an_interrupted_cell_returns_its_variables_and_its_frames(kernel, q):
     request = kernel.send(f"%%lakeshore run process\n{SPIN}so_far = 5\nspin(so_far)")
-    wait_until((kernel.folder / "started").exists)
-    (kernel.folder / "started").unlink()
+    wait_until((kernel.folder / ".started").exists)
+    (kernel.folder / ".started").unlink()
     (running,) = q.plane.invocations("process", state="running")
     assert q.interrupt(running["id"])
     assert kernel.wait(request).error == "InvocationCancelled"
@@ -257,7 +257,7 @@ def test_the_first_error_is_shown_and_opened_while_the_retry_runs(kernel, q):
     return spin(1) if tried > 1 else {{}}['first try']
 job = flaky()"""
     kernel.ok(f"%%lakeshore submit process --retries 1 --quiet\n{cell}")
-    wait_until((kernel.folder / "started").exists)
+    wait_until((kernel.folder / ".started").exists)
     shown = kernel.run("%lakeshore stream job --text").text
     assert "an earlier attempt failed with KeyError" in shown
     assert "in flaky" in shown
@@ -272,7 +272,7 @@ job = flaky()"""
 
 def test_a_job_that_has_timed_out_shows_where_it_was(kernel, submit):
     kernel.run(f"{submit} --wait --timeout 2 --retries 0\n{SPIN}job = spin(4)")
-    (kernel.folder / "started").unlink()
+    (kernel.folder / ".started").unlink()
     assert debug(kernel, "p doubled")[1] == "8"
 
 
