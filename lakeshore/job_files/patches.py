@@ -36,6 +36,8 @@ class _State:
     view: View | None = None
     quiet: Callable[[], Any] = contextlib.nullcontext
     """Returns a context that hides the view's own use of files from other observers."""
+    is_quiet: Callable[[], bool] = bool
+    """Returns whether the thread is in such a context, in which lakeshore also makes its backups."""
     lock = threading.RLock()
     has_hook = False
 
@@ -157,7 +159,10 @@ def _flags_of(mode: str) -> int:
 def _target(view: View, path: str, flags: int, given: Any) -> Any:
     """Return the file to open for a path, which is `given` if that is the project's."""
     try:
-        target = ask(view.to_write, path, flags) if flags & _WRITING else ask(view.to_read, path)
+        if flags & _WRITING:
+            target = ask(view.to_write, path, flags)
+        else:
+            target = ask(view.to_read, path, is_by_job=not _State.is_quiet())
     except FileNotFoundError:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), os.fspath(given)) from None
     return given if target == path else target
@@ -598,7 +603,10 @@ def _restore(owner: Any, name: str, original: Any, replacement: Any) -> None:
 
 
 def install(
-    view: View, undo: contextlib.ExitStack, quiet: Callable[[], Any] = contextlib.nullcontext
+    view: View,
+    undo: contextlib.ExitStack,
+    quiet: Callable[[], Any] = contextlib.nullcontext,
+    is_quiet: Callable[[], bool] = bool,
 ) -> None:
     """Apply a view to this process and to its programs, until `undo` is closed."""
     if not _State.has_hook:
@@ -619,7 +627,7 @@ def install(
         undo.callback(_remove_finder, finder)
     programs.pass_on(view, undo)
     undo.callback(setattr, _State, "view", None)
-    _State.view, _State.quiet = view, quiet
+    _State.view, _State.quiet, _State.is_quiet = view, quiet, is_quiet
 
 
 class _OfProgram(View):

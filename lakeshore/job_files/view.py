@@ -306,16 +306,18 @@ class View:
             return not has_locked(lock.fileno(), waits=False)
         return False
 
-    def to_read(self, path: str) -> str:
-        """Return the `source` of a file whose content the job is about to use."""
+    def to_read(self, path: str, *, is_by_job: bool = True) -> str:
+        """Return the `source` of a file that is about to be read. If the job then writes it, it adds to it."""
         if path.endswith(SUFFIXES) and os.path.islink(path):
             path = os.path.realpath(path)
         source = self.source(path)
-        if self.siblings and path in self.journal.of_path:
+        if is_by_job and self.siblings and path in self.journal.of_path:
             self.is_shared(path)  # only the reading statement shows that
         if source is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-        if path.endswith(SUFFIXES) or len(self.seen) < MOST_SEEN or path in self.journal.of_path:
+        if is_by_job and (
+            path.endswith(SUFFIXES) or len(self.seen) < MOST_SEEN or path in self.journal.of_path
+        ):
             present = status_of(path)
             is_present = source == path or is_same(present, status_of(source))
             placed = [each for each in self.journal.of_path.get(path, ()) if each.is_placed and each.job]

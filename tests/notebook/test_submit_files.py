@@ -274,6 +274,31 @@ def train(me, other, name="out/best.pt"):
     assert three.result("b")[0] == "b"
 
 
+@pytest.mark.parametrize("name", ["best.pt", "best.json", "rows.csv"])
+@pytest.mark.parametrize("magic", ["submit --resume", "run"])
+def test_a_backup_for_resuming_is_no_read_of_the_job(three, magic, name):
+    three.enter({}, TOOLS)
+    three.ok(f"""
+def train(me, other):
+    with open("open.log", "w") as log:
+        for turn in "ab":
+            if me == turn:
+                Path({name!r}).write_text(me)
+            print(me, file=log, flush=True)
+            meet(turn, me, other)
+    print("found", Path({name!r}).read_text(), *Path("open.log").read_text().split())
+""")
+    three.submit("train('a', 'b')", "a", "-q --resume")
+    if magic == "run":
+        shown = three.kernel.run("%%lakeshore run q --fresh\ntrain('b', 'a')").text
+    else:
+        three.submit("train('b', 'a')", "b", "-q --resume")
+        three.result("b")
+        shown = three.log("b")
+    three.result("a")
+    assert "found a a a" in three.log("a") and "found b b b" in shown
+
+
 def test_fetch_gives_each_jobs_files_until_they_are_pruned(one):
     one.enter({}, TOOLS)
     one.ok("""

@@ -74,7 +74,7 @@ def train(name):
 
 def test_a_job_does_not_load_the_file_of_another_job(notebook):
     assert with_another_job_in_between(notebook, BEST.format("name")) == "A"
-    assert "started again from its first line, because it reads `best.txt`" in notes_of(notebook)
+    assert times_run(notebook, "A0") == 1
 
 
 def test_a_job_continues_with_a_file_that_has_the_same_data(notebook):
@@ -84,7 +84,7 @@ def test_a_job_continues_with_a_file_that_has_the_same_data(notebook):
 
 
 @pytest.mark.parametrize("reads", [False, True], ids=["only writes", "reads"])
-def test_a_replaced_log_is_named_and_costs_a_new_start_only_if_it_is_read(notebook, reads):
+def test_a_job_continues_its_own_version_of_a_replaced_log(notebook, reads):
     function = f"""
 def train(name):
     Path("log.csv").write_text("step\\n")
@@ -95,20 +95,37 @@ def train(name):
     return {reads} and Path("log.csv").read_text().split()
 """
     assert with_another_job_in_between(notebook, function) == (reads and ["step", "A0", "A1", "A2", "A3"])
-    assert times_run(notebook, "A0") == 1 + reads
-    assert "`log.csv`" in notes_of(notebook) and "was replaced after" in notes_of(notebook)
+    assert times_run(notebook, "A0") == 1
+    assert notebook.kernel.value("q.fetch(job, 'log.csv').read_text()") == "step\nA0\nA1\nA2\nA3\n"
+    assert (notebook.folder / "log.csv").read_text() == "step\nB0\nB1\nB2\nB3\n"
 
 
-def test_a_job_does_not_read_a_replaced_file_that_it_had_open(notebook):
-    function = """
+KEEPS_OPEN = """
 def train(name):
-    with open("log.csv", "w") as file:
-        for number in range(4):
-            print(f"{name}{number}", file=file, flush=True)
+    with open("log.csv", {mode!r}) as file:
+        for number in range(6):
+            print(f"{{name}}{{number}}", file=file, flush=True)
             step(name, number)
+            reached(f"after {{name}}{{number}}", *{crashes})
     return Path("log.csv").read_text().split()
 """
-    assert with_another_job_in_between(notebook, function) == ["A0", "A1", "A2", "A3"]
+ROWS = [f"A{number}" for number in range(6)]
+
+
+@pytest.mark.parametrize("crashes", [[], ["after A4"]], ids=["once", "twice"])
+def test_a_job_does_not_read_a_replaced_file_that_it_had_open(notebook, crashes):
+    function = KEEPS_OPEN.format(mode="w", crashes=crashes)
+    assert with_another_job_in_between(notebook, function) == ROWS, notes_of(notebook)
+    assert times_run(notebook, "A0") == 1, notes_of(notebook)
+
+
+@pytest.mark.parametrize("mode", ["w", "w+", "x", "a"])
+def test_an_open_file_keeps_its_rows(notebook, mode):
+    notebook.enter({}, CRASH, WAIT_UNSAVED, SET_UP, KEEPS_OPEN.format(mode=mode, crashes=["after A3"]))
+    (notebook.folder / "go").touch()
+    notebook.submit("train('A')", flags="-q --resume")
+    assert notebook.result() == (notebook.folder / "log.csv").read_text().split() == ROWS
+    assert (times_run(notebook, "A0"), times_run(notebook, "A3")) == (1, 2)
 
 
 def test_jobs_can_share_a_database(notebook):

@@ -284,7 +284,7 @@ def following(state: RunState, is_key: Callable[[Path], bool]) -> Iterator[None]
         of_grid[:] = [view] if "own_folder" in state.envelope.cfg else []
         try:
             with contextlib.ExitStack() as patched:
-                patches.install(view, patched, accesses.unobserved)
+                patches.install(view, patched, accesses.unobserved, accesses.is_unobserved)
                 yield
         finally:
             of_grid.clear()

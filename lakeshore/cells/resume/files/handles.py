@@ -19,7 +19,6 @@ from lakeshore.cells.resume.files.writers import descriptor_of
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 
 _STREAMS: Final = ("stdin", "stdout", "stderr")
-_CREATING: Final = os.O_CREAT | os.O_EXCL | os.O_TRUNC
 _FIX: Final = "Open it within the loop, and close it after each use"
 
 _job_streams: dict[str, Any] = {}
@@ -91,7 +90,9 @@ def _open_raw(saved: _Raw) -> io.FileIO:
         raise CannotResume(f"it had {name} open, which is now missing or shorter")
     if saved.mode == "rb" and now != paths.Version(saved.size_bytes, saved.modified_ns):
         raise CannotResume(f"it was reading {name}, which has changed since")
-    file = io.FileIO(saved.path, saved.mode, opener=lambda path, flags: os.open(path, flags & ~_CREATING))
+    # By its name, a file in mode "w" would count as replaced, even with an opener that does not truncate it.
+    flags = os.O_RDWR if "+" in saved.mode else os.O_RDONLY if "r" in saved.mode else os.O_WRONLY
+    file = io.FileIO(os.open(saved.path, flags | (os.O_APPEND if "a" in saved.mode else 0)), saved.mode)
     file.name = saved.name
     if not file.readable() and ("a" in saved.mode or saved.position == saved.size_bytes):
         file.seek(0, os.SEEK_END)  # what a lost cell has written since must not be overwritten

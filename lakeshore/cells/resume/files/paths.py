@@ -12,6 +12,8 @@ from typing import Any, Final
 
 from lakeshore.base.file_version import FileVersion, PortableVersion
 from lakeshore.base.text import some
+from lakeshore.job_files.patches import in_project
+from lakeshore.job_files.view import is_same, status_of
 
 CLOCK_NS: Final = 10**7
 """How far the time of a file may lag behind the clock."""
@@ -61,13 +63,15 @@ def mode_of(path: str) -> int:
 
 
 def path_of(descriptor: int) -> str:
-    """Return the present path of an open file or directory."""
+    """Return the path under which the job now finds an open file or directory."""
     if sys.platform != "darwin":
-        return os.readlink(f"/proc/self/fd/{descriptor}")  # noqa: PTH115 - this runs for each write
+        path = in_project(os.readlink(f"/proc/self/fd/{descriptor}"))  # noqa: PTH115 - this runs for each write
+        former = path.removesuffix(" (deleted)")  # another job may only have replaced the project's version
+        return former if former != path and is_same(status_of(former), os.fstat(descriptor)) else path
     import fcntl  # Windows has none
 
     found = fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(_PATH_BYTES))
-    return os.fsdecode(found.rstrip(b"\0"))
+    return in_project(os.fsdecode(found.rstrip(b"\0")))
 
 
 def target_of(given: Any) -> str:
