@@ -307,7 +307,7 @@ class View:
         return False
 
     def to_read(self, path: str, *, is_by_job: bool = True) -> str:
-        """Return the `source` of a file that is about to be read. If the job then writes it, it adds to it."""
+        """Return the `source` of a file that is about to be read. A job that then writes it adds to it."""
         if path.endswith(SUFFIXES) and os.path.islink(path):
             path = os.path.realpath(path)
         source = self.source(path)
