@@ -21,10 +21,9 @@ from lakeshore.ids import new_id
 from lakeshore.operations.full_ids import full_id
 from lakeshore.planes.base import existing_row
 from lakeshore.planes.contract import Plane, check_id, check_whole
-from lakeshore.pools import outcomes
 from lakeshore.pools.batch import Batch, on_copies
 from lakeshore.pools.calls import pooled
-from lakeshore.pools.futures import Future, Watcher
+from lakeshore.pools.futures import Future, Sent, Watcher, of_batch, yielded_by
 from lakeshore.pools.items import Arguments, read_ahead
 from lakeshore.pools.mapped import has_mapped
 from lakeshore.queues.sync import SyncQueue
@@ -98,7 +97,7 @@ class Executor(concurrent.futures.Executor):
             is stored.
         """
         call = pooled(thunk(fn, *args, **kwargs), self._id)
-        sent = outcomes.Sent([(fn, args, kwargs)], is_streamed=kind_of(fn) == "asyncgen")
+        sent = Sent([(fn, args, kwargs)], is_streamed=kind_of(fn) == "asyncgen")
         return self._submit_many([call], sent)[0]
 
     def future(self, id: str) -> Future[Any]:
@@ -190,7 +189,7 @@ class Executor(concurrent.futures.Executor):
             thunks = [
                 pooled(call, self._id, is_plain_function=is_plain, is_simple=are_simple) for call in thunks
             ]
-            sent = outcomes.Sent(
+            sent = Sent(
                 [(fn, () if are_simple else chain.from_iterable(calls), {})],
                 is_streamed=size == 1 and kind_of(fn) == "asyncgen",
             )
@@ -249,7 +248,7 @@ class Executor(concurrent.futures.Executor):
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
 
-    def _submit_many(self, calls: list[Thunk], sent: outcomes.Sent) -> list[Future[Any]]:
+    def _submit_many(self, calls: list[Thunk], sent: Sent) -> list[Future[Any]]:
         self._check_open()
         calls = [
             call if call.options.retries is not None else call.with_options(retries=self._retries)
@@ -303,12 +302,12 @@ def _each(
                 raise
             except BaseException:
                 if is_batch and future.done():
-                    before = [each for each in outcomes.yielded(queue, future.id) if type(each) is list]
+                    before = [each for each in yielded_by(queue, future.id) if type(each) is list]
                     yield from before[-1] if before else ()
                 del future  # the traceback keeps this frame alive
                 raise
             open.popleft()
-            results = outcomes.of_batch(result, future.id) if is_batch else [result]
+            results = of_batch(result, future.id) if is_batch else [result]
             del result, future
             results.reverse()
             while results:

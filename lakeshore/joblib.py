@@ -26,8 +26,7 @@ from joblib.parallel import (  # type: ignore[import-untyped]
 from lakeshore import wire
 from lakeshore.base import hooks
 from lakeshore.base.text import nearest
-from lakeshore.cell_jobs.reuse.studies import Instructions, StudyCall, function_of
-from lakeshore.cell_jobs.reuse.study_identity import Unidentified
+from lakeshore.cell_jobs.reuse.studies import Instructions, StudyCall, Unidentified, function_of
 from lakeshore.context import current
 from lakeshore.functions.options import Options
 from lakeshore.functions.pickler import loads
@@ -36,11 +35,10 @@ from lakeshore.functions.thunk import Thunk
 from lakeshore.ids import new_id
 from lakeshore.operations.ownership import own_key
 from lakeshore.planes.contract import Plane, check_name, check_whole
-from lakeshore.pools import outcomes, shared_values, study
+from lakeshore.pools import futures, shared_values, study
 from lakeshore.pools.batch import Batch, Call
-from lakeshore.pools.calls import pooled
+from lakeshore.pools.calls import limited, pooled
 from lakeshore.pools.futures import Watcher
-from lakeshore.pools.threads import limited
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.states import State
 from lakeshore.tracking.patches import reporting_looks
@@ -197,7 +195,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
             _run_tasks, (sent_tasks, self.nesting_level or 0), options, Options(retries=0, name=name)
         )
         job = pooled(work, self._id)
-        sent = outcomes.Sent((function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
+        sent = futures.Sent((function_of(fn), args, kwargs) for fn, args, kwargs in tasks)
         self._start(_Request(job, key, sent, len(tasks), outcome))
 
     def _start(self, request: _Request, *, replaced: str = "") -> None:
@@ -218,7 +216,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
                 if error is not None:
                     outcome.set_exception(error)  # not raised, because it may be a `KeyboardInterrupt`
                     return
-                results, seconds, *records = outcomes.of_batch(future.result(), job.id)
+                results, seconds, *records = futures.of_batch(future.result(), job.id)
                 if unchecked is not None:
                     assert call.study is not None  # only its jobs have a key
                     if not call.study.is_current(next(iter(records), None)):
@@ -279,7 +277,7 @@ class _Request(NamedTuple):
 
     job: Thunk
     key: str | None
-    sent: outcomes.Sent
+    sent: futures.Sent
     n_tasks: int
     outcome: concurrent.futures.Future[Any]
 

@@ -54,7 +54,7 @@ class Layout:
 
     def python(self, digest: str) -> Path:
         """Return the program that starts the Python of a virtual environment, inside its wrapper if any."""
-        launcher = self.environment(digest) / "enter"  # see `lakeshore.planes.ssh.existing`
+        launcher = self.environment(digest) / "enter"  # see `lakeshore.planes.ssh.tools`
         return launcher if launcher.exists() else self.environment(digest) / "bin" / "python"
 
     def folder(self, name: str) -> Path:

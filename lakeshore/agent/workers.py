@@ -1,20 +1,29 @@
-"""Start a worker for each GPU while jobs are waiting.
+"""Start a worker for each GPU while jobs are waiting, and choose its GPU.
 
 Each queue has a slot for each GPU, or one slot on a host without GPUs. A slot is a `lakeshore.worker.record`
 file, so a new agent finds the workers of an earlier one. A worker exits by itself when it is idle.
 
 Any idle worker may take the next job, so a job is kept off a crowded GPU by not having a worker there.
+
+The environment variables that workers start with: those of the latest login, changed by ``--setup``.
+
+They may contain credentials, so they are only kept in memory. A new agent has those of the login that started
+it, and runs the setup commands again.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
+import math
 import os
 import signal
 import subprocess
+import sys
+import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -25,17 +34,20 @@ from lakeshore import settings
 from lakeshore.agent.control import running_workers
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
-from lakeshore.agent.logins import SetupFailed
-from lakeshore.agent.placement import Crowding, Meter, Occupant
 from lakeshore.base import posix
 from lakeshore.base.gpus import Assignment, with_assignment
-from lakeshore.base.gpus.load import Load
+from lakeshore.base.gpus.load import Load, Loads
 from lakeshore.base.locks import Lock
 from lakeshore.base.own_programs import activated
 from lakeshore.base.processes import tree
 from lakeshore.base.retry import poll_until
+from lakeshore.base.text import duration, one_line
+from lakeshore.cells.settings.environment import slow_digest
+from lakeshore.errors import DispatchError
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.place import share_machine_id, short_id
+from lakeshore.planes.ssh.login import PRINT_VARIABLES, KernelVariables, Login, undo_launcher
+from lakeshore.planes.ssh.protocol import SETUP_SECONDS
 from lakeshore.worker import launch, record, time_limit
 from lakeshore.worker.children.spawned import within_allocation
 from lakeshore.worker.cores import thread_limits
@@ -51,9 +63,25 @@ _ALLOW_KERNELS: Final = "--allow-module=lakeshore.kernel.host.job"
 _FRESH_SECONDS: Final = 1.0
 _WATCH_SECONDS: Final = 3.0
 """How old the GPUs' load may be when a worker is started, and when an idle one is reconsidered."""
-
 Demand = Mapping[tuple[str, str], Counter[str]]
 """For each namespace and queue with ready jobs, their number by the id of their environment."""
+_FULL_MEMORY: Final = 0.9
+_USED_MEMORY: Final = 0.1
+_USED_TIME: Final = 0.2
+"""A desktop stays below these two fractions."""
+_SHOWN_LINES: Final = 3
+# A login shell, so that `module` is defined. Some profiles reset PATH, so the earlier one is appended. The
+# commands arrive on the standard input, because other users can see a process's arguments.
+_SCRIPT: Final = """\
+PATH=$PATH:$1
+lakeshore_python=$2 lakeshore_code=$3
+set --
+unset PYTHONHOME PYTHONPATH
+set -e
+eval "$(cat)" >&2
+echo
+exec "$lakeshore_python" -I -S -c "$lakeshore_code"
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,3 +404,155 @@ def _release(found: Record) -> None:
     """Make a worker return its job to the queue immediately, and exit."""
     posix.send_signal(found.pid, signal.SIGTERM)
     posix.send_signal(found.pid, signal.SIGINT)  # a different signal, because two SIGTERMs may be merged
+
+
+class Occupant(NamedTuple):
+    """A worker's GPUs. It `is_using` them if it has a job, is about to, or keeps a notebook's objects."""
+
+    gpus: frozenset[str]
+    is_using: bool
+
+
+class Crowding(NamedTuple):
+    """How crowded a GPU is. A smaller value is better, and the earlier fields matter more."""
+
+    is_full: bool
+    n_users: int
+    memory_tenths: int
+    n_idle_workers: int
+
+    @classmethod
+    def of(cls, gpus: Collection[str], occupants: Iterable[Occupant], load: Load) -> Crowding:
+        """Return the crowding of a GPU, or of a group of GPUs."""
+        here = [each for each in occupants if not each.gpus.isdisjoint(gpus)]
+        n_using = sum(each.is_using for each in here)
+        is_loaded = load.memory >= _USED_MEMORY or load.time >= _USED_TIME  # by them, or by somebody else
+        return cls(
+            is_full=load.memory >= _FULL_MEMORY,
+            n_users=max(n_using, int(is_loaded)),
+            memory_tenths=int(load.memory * 10),
+            n_idle_workers=len(here) - n_using,
+        )
+
+    def is_clearly_below(self, other: Crowding) -> bool:
+        """Return whether the difference is worth the start of another worker."""
+        return (self.is_full, self.n_users) < (other.is_full, other.n_users)
+
+
+class Meter:
+    """Measures the load of the GPUs, without running nvidia-smi for each question."""
+
+    def __init__(self) -> None:
+        self._loads: Loads | None = None
+        self._measured_at = -math.inf
+
+    def load(self, assignment: Assignment, environment: Mapping[str, str], *, max_age: float) -> Load:
+        """Return the load of some GPUs at most `max_age` seconds ago. nvidia-smi gets `environment`."""
+        if self._loads is None or time.monotonic() > self._measured_at + max_age:
+            self._loads = Loads(environment)
+            self._measured_at = time.monotonic()
+        return self._loads.of(assignment.gpus, assignment.variables)
+
+
+class SetupFailed(DispatchError):
+    """The commands of ``--setup`` have failed."""
+
+
+class _Failure(NamedTuple):
+    text: str
+    retry_at: float
+
+
+class Logins:
+    """The latest login environment, and the results of the setup commands in it."""
+
+    def __init__(self, variables: Mapping[str, str] = os.environ) -> None:
+        self._variables: Mapping[str, str] = dict(variables)
+        self._results: dict[str, Mapping[str, str] | _Failure] = {}
+
+    def take(self, login: Login | None, setup: str) -> str:
+        """Use a new login if there is one, and run `setup` in it. Return a digest of the resulting variables.
+
+        Raises
+        ------
+        SetupFailed
+            If the commands fail.
+        """
+        if login is not None:
+            self._variables = {
+                name: value for name, value in login.variables.items() if not name.startswith("SSH_")
+            }
+        self._results = {}
+        variables = self.variables(setup)
+        if login is None:  # the client runs on this machine, and its own variables are no login
+            return ""
+        return slow_digest("login", json.dumps(login.lasting(variables), sort_keys=True)).hex()
+
+    def variables(self, setup: str = "") -> Mapping[str, str]:
+        """Return the environment after the commands `setup`. Raise `SetupFailed` if they fail."""
+        if not setup:
+            return self._variables
+        results = self._results  # `take` may replace it while the commands run
+        result = results.get(setup)
+        if result is None or (isinstance(result, _Failure) and time.monotonic() > result.retry_at):
+            result = results[setup] = _run(setup, self._variables)
+        if isinstance(result, _Failure):
+            raise SetupFailed(f"the commands of --setup {result.text}. Correct them, and connect again")
+        return result
+
+
+class KernelLogins:
+    """Holds the `KernelVariables` of each kernel, so that its next allocation needs no laptop."""
+
+    def __init__(self) -> None:
+        self._texts: dict[str, str] = {}
+        self._logins: dict[str, Logins | None] = {}
+
+    def exchange(self, kernel: str, text: str | None) -> str:
+        """Replace a kernel's variables unless `text` is None, and return them. Empty text means none."""
+        if text is not None and text != self._texts.get(kernel):
+            login = KernelVariables.read(text or "{}").login
+            self._logins[kernel] = Logins(login) if login else None
+            self._texts[kernel] = text
+        return self._texts.get(kernel, "")
+
+    def of(self, queue: str) -> Logins | None:
+        """Return the login of a queue, if it belongs to a kernel whose Jupyter runs here."""
+        kernel = kernel_of(queue)
+        return None if kernel is None else self._logins.get(kernel.id)
+
+
+def _run(setup: str, variables: Mapping[str, str]) -> Mapping[str, str] | _Failure:
+    """Run shell commands, and return the environment that they leave behind."""
+    path = variables.get("PATH", os.defpath)
+    # Files instead of pipes, which a program that the commands start in the background would keep open.
+    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+        try:
+            status = subprocess.run(  # noqa: S603 - the user's own commands
+                ["/bin/bash", "-lc", _SCRIPT, "bash", path, f"{sys.prefix}/bin/python", PRINT_VARIABLES],
+                input=os.fsencode(setup),
+                stdout=output,
+                stderr=errors,
+                cwd=Path.home(),
+                env=variables,
+                timeout=SETUP_SECONDS,
+                check=False,
+            ).returncode
+        except subprocess.TimeoutExpired:
+            return _failure(f"did not finish within {duration(SETUP_SECONDS)}")
+        output.seek(0)
+        errors.seek(0)
+        if status:
+            lines = errors.read().decode("utf-8", "replace").strip().splitlines()[-_SHOWN_LINES:]
+            shown = one_line(" / ".join(lines), 600).removesuffix(".")
+            return _failure(f"failed with status {status}: {shown or 'no output'}")
+        try:
+            result: dict[str, str] = json.loads(output.read().splitlines()[-1])
+        except (ValueError, IndexError):
+            return _failure("ended the shell, with `exit` or `exec`")
+        undo_launcher(result)
+        return result
+
+
+def _failure(text: str) -> _Failure:
+    return _Failure(text, time.monotonic() + _RETRY_SECONDS)

@@ -14,7 +14,7 @@ from typing import Final
 from blake3 import blake3
 
 from lakeshore.analysis import modules
-from lakeshore.analysis.package_files import code_files_in
+from lakeshore.analysis.modules import code_files_in
 from lakeshore.base.file_version import FileVersion
 
 _OUR_WIDGETS: Final = "lakeshore_widgets"

@@ -35,8 +35,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from lakeshore.analysis.package_files import is_library
-
 MAIN_MODULES: Final = ("__main__", "__mp_main__")
 """The names of the running script or notebook, which mean something else in every other process."""
 PACKAGE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
@@ -49,6 +47,9 @@ _FIXED_PREFIXES: Final = (
     f"{Path(os.__file__).parent}{os.sep}",
     f"{Path(__file__).parents[1]}{os.sep}",
 )
+LIBRARY_BYTES: Final = 1024 * 1024
+"""Following the code and the state of a package with more source would add seconds or minutes to a cell."""
+_SUFFIXES: Final = (".py", ".so", ".pyd")
 
 
 class Location(NamedTuple):
@@ -488,3 +489,30 @@ def _find_editable(name: str) -> ModuleSpec | None:
             if spec is not None:
                 return spec
     return None
+
+
+def code_files_in(root: str) -> Iterator[str]:
+    """Yield the source files and extension modules in a package's directory, or a single module's file."""
+    if Path(root).is_file():
+        yield root
+    for here, folders, names in os.walk(root):
+        files = [f"{here}{os.sep}{name}" for name in names if name.endswith(_SUFFIXES)]
+        yield from files
+        is_data = here != root and not files  # it may be huge
+        folders[:] = [] if is_data else [name for name in folders if _may_be_package(name)]
+
+
+def _may_be_package(name: str) -> bool:
+    return name.isidentifier() and name not in ("__pycache__", "tests")
+
+
+@functools.cache
+def is_library(folder: str) -> bool:
+    """Return whether a package has extension modules, or more source than `LIBRARY_BYTES`."""
+    total_bytes = 0
+    for file in code_files_in(folder):
+        with contextlib.suppress(OSError):  # a broken link
+            total_bytes += Path(file).stat().st_size
+        if total_bytes > LIBRARY_BYTES or not file.endswith(".py"):
+            return True
+    return False

@@ -140,7 +140,7 @@ def private_folder(name: str) -> Path:
 
     base = Path("/tmp") if os.name == "posix" else Path(tempfile.gettempdir())  # noqa: S108 - checked below
     user = os.geteuid() if hasattr(os, "geteuid") else None
-    # In a rootless container, every user has the id 0. See `lakeshore.planes.ssh.existing`.
+    # In a rootless container, every user has the id 0. See `lakeshore.planes.ssh.tools`.
     folder = base / f"lakeshore-{name}-{os.environ.get('LAKESHORE_OUTER_UID', user) if user == 0 else user}"
     folder.mkdir(mode=0o700, exist_ok=True)
     found = folder.lstat()

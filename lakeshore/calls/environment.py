@@ -12,8 +12,7 @@ from weakref import WeakKeyDictionary
 
 from lakeshore.cells.settings import call_variables as variables
 from lakeshore.cells.settings import environment, of_notebook
-from lakeshore.cells.settings.environment import Changes
-from lakeshore.cells.settings.private_file import PrivateFiles
+from lakeshore.cells.settings.environment import Changes, PrivateFiles
 from lakeshore.errors import LakeshoreError
 from lakeshore.functions.submitter import notebook_shell, of_job
 from lakeshore.planes.contract import Plane

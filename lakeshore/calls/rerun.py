@@ -12,7 +12,7 @@ from lakeshore.base.text import some
 from lakeshore.calls.environment import private_file as new_private_file
 from lakeshore.cells.clients import credentials
 from lakeshore.cells.request import cell_of
-from lakeshore.cells.settings import call_variables, environment, of_notebook, private_file
+from lakeshore.cells.settings import call_variables, environment, of_notebook
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.errors import DispatchError, NotSupported, UnpackError
 from lakeshore.functions import submitter
@@ -119,7 +119,7 @@ class _Job:
             parcel.setdefault("repeats", old.id)
             sent = parcel.get("environment")
             # The file is deleted once its notebook has ended and no job needs it.
-            if sent and sent["file"] and not any(private_file.read(sent["file"]).values()):
+            if sent and sent["file"] and not any(environment.read(sent["file"]).values()):
                 private = self._present(call_variables.unpacked(sent["variables"]).withheld)
                 everything = environment.with_earlier(self._variables(), of_notebook.SET_BY_THE_KERNEL)
                 sent["file"] = new_private_file(self._plane, private, everything)

@@ -43,7 +43,7 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.pickling.picklers import Probe, can_pickle
 from lakeshore.cells.pickling.table import Table, without_collections
-from lakeshore.cells.settings import arguments, process_settings, unread
+from lakeshore.cells.settings import arguments, process_settings
 from lakeshore.errors import CaptureError, PackError
 from lakeshore.functions import fixed_ranks, transport
 from lakeshore.functions.body import BodyWrapper
@@ -270,7 +270,7 @@ class _Calls:
         notes = refuse_losses(collector, collector.own, collector.code, is_call=True)
         notes += [
             *collector.notes,
-            *unread.take_notes("notebook", "job"),
+            *process_settings.take_notes("notebook", "job"),
             *collector.own.notes(collector.modules),
         ]
         unsent = sorted(filter(Kind.SETTING.includes, packer.refused))

@@ -13,7 +13,7 @@ from lakeshore.base.text import some
 from lakeshore.cell_jobs.returned import kept_files
 from lakeshore.cell_jobs.returned.delivery import Delivery, JobFiles
 from lakeshore.cell_jobs.returned.download import download
-from lakeshore.cell_jobs.returned.own_files import load_notes, own_files
+from lakeshore.cell_jobs.returned.kept_files import load_notes, own_files
 from lakeshore.cells.request import cell_of
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import LakeshoreError

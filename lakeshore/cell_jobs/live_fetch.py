@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, cast
 
 from lakeshore.base.text import some
 from lakeshore.cell_jobs.fetch import fetch
-from lakeshore.cell_jobs.returned.stored_rows import has_rows
+from lakeshore.cell_jobs.returned.delivery import has_rows
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.stored import StoredFacts, Written
 from lakeshore.outputs import rows

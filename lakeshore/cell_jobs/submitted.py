@@ -19,10 +19,10 @@ from lakeshore.base.patching import Assigned
 from lakeshore.base.text import size
 from lakeshore.cell_jobs.client import background
 from lakeshore.cell_jobs.client.apply_result import held_variables_of
+from lakeshore.cell_jobs.client.background_load import digests_of
 from lakeshore.cell_jobs.client.command import Run
 from lakeshore.cell_jobs.client.flags import add_run
 from lakeshore.cell_jobs.client.inputs import Inputs
-from lakeshore.cell_jobs.client.numbering import digests_of
 from lakeshore.cell_jobs.client.submission import Prepared, Submitted
 from lakeshore.cells import randomness
 from lakeshore.cells.pickling.picklers import call_digest
@@ -32,9 +32,8 @@ from lakeshore.notebook.arguments import Parser
 from lakeshore.notebook.panels.live_panel import show_jobs
 from lakeshore.notebook.panels.surface import shows_notices
 from lakeshore.notebook.submit import hints
-from lakeshore.notebook.submit.assigning import assign_ids, variables_of
 from lakeshore.notebook.submit.duplicates import duplicate_note
-from lakeshore.notebook.submit.following import existing_key_note, follow
+from lakeshore.notebook.submit.following import assign_ids, existing_key_note, follow, variables_of
 from lakeshore.notebook.submit.planner import Plan
 from lakeshore.notebook.tables import Table, say
 from lakeshore.operations.ownership import own_key

@@ -10,8 +10,7 @@ from typing import Any, Final
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.parcel import Packer
-from lakeshore.cells.pickling.changes import Watch, names_holding
-from lakeshore.cells.pickling.hashers import NoHash
+from lakeshore.cells.pickling.changes import NoHash, Watch, names_holding
 from lakeshore.cells.pickling.table import MISSING, Table, without_collections
 from lakeshore.cells.stored import write_ending
 from lakeshore.cells.updates import target_of

@@ -24,7 +24,7 @@ from lakeshore.cells.call_classes import Key
 from lakeshore.cells.clients import kinds
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling import passes
-from lakeshore.cells.pickling.hashers import NoHash, try_to_read
+from lakeshore.cells.pickling.changes import NoHash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.errors import PackError

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -14,14 +14,13 @@ from lakeshore.analysis.lazy_imports import LAZY_MODULES
 from lakeshore.analysis.modules import is_own, names_installed_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
-from lakeshore.base.text import first_line
+from lakeshore.base.text import first_line, size
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.descriptions import descriptions
 from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling import links
-from lakeshore.cells.pickling.changes import Changes
-from lakeshore.cells.pickling.hashers import NoHash
+from lakeshore.cells.pickling.changes import Changes, NoHash
 from lakeshore.cells.pickling.picklers import Copy, Probe, can_pickle
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.trained.left_behind import left_behind_note
@@ -29,7 +28,8 @@ from lakeshore.cells.updates import Update, in_columns, target_of
 from lakeshore.functions.completions import Inspection
 from lakeshore.functions.project.module_origins import origin_of
 from lakeshore.operations.stored import Ending
-from lakeshore.wire.parcel_records import UPDATES, Kind
+from lakeshore.wire.held_records import HeldGroup
+from lakeshore.wire.parcel_records import UPDATES, Kind, Record, label_of
 
 _OF_TORCH_COMPILE: Final = (
     r"__(compiled_fn|resume_at|builtins_dict|import|gen_rand_values|comprehension|warnings_warn_wrapper)_\w+"
@@ -37,6 +37,9 @@ _OF_TORCH_COMPILE: Final = (
 )
 """The globals that `torch.compile` adds beside a function, for generated code that stays in its process."""
 _NOT_VARIABLES: Final = re.compile(rf"(?!{LAZY_MODULES})__\w+__|get_ipython|exit|quit|{_OF_TORCH_COMPILE}")
+_LEAST_BYTES: Final = 64 * 1024
+"""Smaller results are never left out for their own size."""
+_ONLY_IN_PROCESS: Final = "some results of the cell will be lost when the worker's process ends"
 
 
 def generated_in(namespace: Mapping[str, Any]) -> dict[str, Any]:
@@ -237,3 +240,79 @@ def _update_all(updates: list[Update], table: Table, applied: Applied) -> None:
             applied.stale.append(table.numbers[id(target)])
     for relink in relinks:
         relink()
+
+
+class Process(NamedTuple):
+    """The process that has a cell's held groups.
+
+    Attributes
+    ----------
+    n_objects : int
+        The size of the job's table, which ends with the objects of the returned parcel.
+    keep_unstored : callable
+        Turns a group into one that exists only in this process, for the given reason.
+    """
+
+    n_objects: int
+    keep_unstored: Callable[[HeldGroup, str], object]
+
+
+def leaving_out(ending: Ending, parcel: Parcel, problem: str, process: Process | None) -> Iterator[None]:
+    """Remove the largest remaining result from an ending and its parcel at each step."""
+    sizes: list[tuple[int, HeldGroup | Record]] = [(each.size_bytes, each) for each in parcel.records]
+    sizes += [(group["size_bytes"], group) for group in groups_of(ending)]
+    for size_bytes, result in sorted(sizes, key=lambda pair: -pair[0]):
+        if size_bytes < _LEAST_BYTES:
+            return
+        why = f"{size(size_bytes)} could not be stored ({problem.rstrip('.')})"
+        if not isinstance(result, Record):
+            assert process is not None
+            _leave_out_group(result, ending, process, why)
+        else:
+            if process is not None:
+                for group in _built_on(result, ending, parcel, process):
+                    _leave_out_group(group, ending, process, why)
+            _leave_out_record(result, ending, parcel, why)
+        ending["is_partial"] = True
+        yield
+
+
+def _built_on(record: Record, ending: Ending, parcel: Parcel, process: Process) -> list[HeldGroup]:
+    """Return the groups that refer to objects of this record, or of a later one, which may share them."""
+    later = parcel.records[parcel.records.index(record) :]
+    first = process.n_objects - sum(each.n_objects for each in later)
+    return [group for group in groups_of(ending) if max(group["base"], default=-1) >= first]
+
+
+def groups_of(ending: Ending) -> list[HeldGroup]:
+    """Return the held groups that a cell has made."""
+    return ending["resided"]["groups"] if "resided" in ending else []
+
+
+def _leave_out_record(record: Record, ending: Ending, parcel: Parcel, why: str) -> None:
+    """Empty a value's pickle. Loading it then fails, and the objects of later values keep their numbers."""
+    index = parcel.records.index(record)
+    first = sum(len(earlier.sizes) for earlier in parcel.records[:index])
+    parcel.parts[first : first + len(record.sizes)] = [memoryview(b"")]
+    parcel.records[index] = record._replace(sizes=[0])
+    if Kind.VARIABLE.includes(record.name):
+        ending["refused"][record.name] = why
+        ending["descriptions"].pop(record.name, None)
+    elif "notes" in ending:
+        what = (
+            "the cell's changes to its inputs" if record.name == UPDATES else f"the {label_of(record.name)}"
+        )
+        ending["notes"].append(f"{what} could not be returned from the job: {why}")
+
+
+def _leave_out_group(group: HeldGroup, ending: Ending, process: Process, why: str) -> None:
+    if group["index"] is None:
+        return
+    for name in group["variables"]:
+        if ending["descriptions"].pop(name, None) is not None:
+            ending["refused"][name] = why
+    # The notebook gives the reason for each variable.
+    note = _ONLY_IN_PROCESS if group["variables"] else f"{_ONLY_IN_PROCESS}: {why}"
+    if note not in ending["notes"]:
+        ending["notes"].append(note)
+    process.keep_unstored(group, why)

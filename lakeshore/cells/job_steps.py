@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import gc
 import os
+import socket
 import sys
 import weakref
 from collections.abc import Iterator
@@ -17,17 +19,17 @@ from lakeshore import wire
 from lakeshore.analysis import lazy_imports
 from lakeshore.analysis.editable import is_editable, roots_of, version_of
 from lakeshore.base import own_programs
+from lakeshore.base.gpus import gpu_names
 from lakeshore.base.integrations import libraries
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import encodable
 from lakeshore.cells.clients import lending
+from lakeshore.cells.ending import Process
 from lakeshore.cells.frames import frames_of, record_early
-from lakeshore.cells.hardware import hardware
 from lakeshore.cells.inferred_inputs import infer_inputs
 from lakeshore.cells.last_value import as_result, check_started
 from lakeshore.cells.lookups import LookupWatch
 from lakeshore.cells.opened.reducers import close_outdated
-from lakeshore.cells.oversized_results import Process
 from lakeshore.cells.own_modules.editable_imports import importing_editable
 from lakeshore.cells.own_modules.module_use import ModuleUse
 from lakeshore.cells.parcel import Parcel, unpack
@@ -40,7 +42,7 @@ from lakeshore.cells.resident.group_parcels import table_of
 from lakeshore.cells.resident.job_variables import JobVariables, defining
 from lakeshore.cells.resident.request import Remaining, Residency, without_residency
 from lakeshore.cells.resume import snapshots
-from lakeshore.cells.resume.files import backups
+from lakeshore.cells.resume.files import set_aside
 from lakeshore.cells.resume.job_session import JobSession, latest_snapshot
 from lakeshore.cells.resume.process.sources import Sources, edited_among
 from lakeshore.cells.resume.snapshots import Snapshot
@@ -51,13 +53,19 @@ from lakeshore.cells.settings import (
     of_notebook,
     of_owner,
     process_settings,
-    unread,
 )
 from lakeshore.cells.shell import JobShell, apply_settings, job_shell, read_settings, register_sources
 from lakeshore.cells.stored import write_ending
 from lakeshore.context import run
 from lakeshore.errors import JobCancelled, LakeshoreError, NotImportable, TransportError
-from lakeshore.operations.stored import Ending, SavingReport, files_frames, hardware_frames, saving_frames
+from lakeshore.operations.stored import (
+    Ending,
+    Hardware,
+    SavingReport,
+    files_frames,
+    hardware_frames,
+    saving_frames,
+)
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping import standby
@@ -74,6 +82,7 @@ from lakeshore.wire.content import Split
 from lakeshore.wire.parcel_records import ERROR, FRAMES, MODULES, SHELL, VALUE, Kind, label_of
 from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.children import gpu_use
+from lakeshore.worker.children.gpu_use import GPU_LIBRARIES
 from lakeshore.worker.output import Sink
 from lakeshore.worker.running import project_view
 
@@ -115,7 +124,7 @@ def run_steps(parts: list[Any], cell: Cell, result: str | None, sink: Sink) -> A
     may_run_again = error is not None and (cell["may_retry"] or isinstance(error, _STOPS))
     if not may_run_again:
         environment.discard(run.invocation_id or "", may_be_requeued=error is not None)
-        backups.discard(run.invocation_id or "")
+        set_aside.discard(run.invocation_id or "")
     if error is not None:
         from_the_cell_on = error.__traceback__ and error.__traceback__.tb_next
         raise error.with_traceback(from_the_cell_on)
@@ -379,7 +388,7 @@ def _execute(
         if found != given:
             sink.variables(hardware_frames(found))
     others = _changed_settings(shell, before, table.namespace)
-    notes += unread.take_notes("job", "notebook")
+    notes += process_settings.take_notes("job", "notebook")
     modules.remember_reads()
     returned_modules = modules.to_return()
     if returned_modules:
@@ -495,3 +504,32 @@ def _add_paths(ending: Ending, before: _Before) -> None:
     with contextlib.suppress(OSError):  # the cell removed its folder
         folder = str(Path.cwd())
         ending["folder"] = None if folder == before.folder else shared_path(folder)
+
+
+def hardware() -> Hardware:
+    """Return where this process runs."""
+    return Hardware(
+        machine=machine_id(),
+        host=socket.gethostname(),
+        is_node="SLURM_JOB_ID" in os.environ,
+        accelerators=accelerators(),
+    )
+
+
+def accelerators() -> list[str]:
+    """Return the name of each accelerator that this process may use.
+
+    This does not initialize CUDA, after which the cell could not use it in a forked process.
+    """
+    selection = tuple(sorted(item for item in os.environ.items() if item[0].endswith("_VISIBLE_DEVICES")))
+    names = list(_gpus(selection))
+    for library in GPU_LIBRARIES.active():  # only they know of other kinds, such as MPS
+        with tolerating("ask a library for its accelerators"):
+            names = names or library.names()
+    return names
+
+
+@functools.cache  # asking the driver takes longer than a short cell
+def _gpus(selection: tuple[tuple[str, str], ...]) -> list[str]:
+    """Return the NVIDIA or AMD GPUs, which depend on the environment variables in `selection`."""
+    return gpu_names()

@@ -32,7 +32,7 @@ from lakeshore.cells.clients.standard import leaving_clients
 from lakeshore.cells.own_modules.repeated_imports import import_again
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.trained.left_behind import CanSend
-from lakeshore.functions.project import guesses, unobserved
+from lakeshore.functions.project import guesses
 from lakeshore.functions.project.module_origins import Origin, Place, is_same, origin_of, recorded_origins
 from lakeshore.functions.project.module_places import ABSENT, is_data, is_generic, put, survives_copying
 from lakeshore.shipping.moved_paths import moved
@@ -127,7 +127,7 @@ def _parts_of(name: object, value: Any, can_send: CanSend, outer: tuple[int, ...
             parts.append((key, () if is_possible_credential(str(key), item) else (item,)))
         elif (inner := _parts_of(key, item, can_send, (*outer, id(value)))) is not None:
             parts.append((key, (None, inner)))
-        elif f"{name}.{key}" in unobserved.uses_so_far(()).written:
+        elif f"{name}.{key}" in guesses.uses_so_far(()).written:
             return None
         elif type(item) is GeneratorType or (type(item) is list and any(map(can_send, item))):
             return None  # the change may be in there
@@ -183,7 +183,7 @@ def _is_sendable(origin: Origin, place: Place, can_send: CanSend) -> bool:
         return False
     if not origin.is_rebound(place) and is_editable(origin.name) and "intern" in origin.identifiers:
         return False  # such a module compares strings by identity, which their copies do not keep
-    if origin.is_rebound(place) and place.path in unobserved.uses_so_far(()).written:
+    if origin.is_rebound(place) and place.path in guesses.uses_so_far(()).written:
         return can_send(place.value)  # the notebook has given the module a value, which may be a client
     with leaving_clients():
         return can_send(place.value)
@@ -233,7 +233,7 @@ def _is_unused_key(origin: Origin, place: Place) -> bool:
         return False
     codes = (code for each in recorded_origins().values() if each.code for code in nested_codes(each.code))
     is_named = any(name in own_identifiers(code) for code in filter(is_function, codes))
-    return not (is_named or unobserved.is_mentioned(name) or origin.is_changed(place))
+    return not (is_named or guesses.is_mentioned(name) or origin.is_changed(place))
 
 
 def _is_of_machine(value: object) -> bool:

@@ -37,8 +37,8 @@ from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.opened import writers, written
 from lakeshore.cells.pickling import passes, set_order
+from lakeshore.cells.pickling.changes import NoHash, PartsProbe
 from lakeshore.cells.pickling.deferred import size_of_part
-from lakeshore.cells.pickling.hashers import NoHash, PartsProbe
 from lakeshore.cells.pickling.input_digests import InputProbe
 from lakeshore.cells.pickling.links import CURRENT_LINKS, LINKING, CurrentLinks, NewLinks
 from lakeshore.cells.pickling.picklers import Hasher, Probe, TooLarge, VariablePickler

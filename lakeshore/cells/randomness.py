@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from lakeshore.cells import generators, twister
+from lakeshore.cells import generators
 from lakeshore.cells.generators import OBJECTS, derived_seed
 
 
@@ -55,4 +55,4 @@ def _is_seeded(name: str) -> bool:
     shell = getattr(sys.modules.get("IPython"), "get_ipython", bool)()
     session = getattr(shell, "_lakeshore_session", None)
     # There is no record of a script, or of the statement that is running, such as a loop over seeds.
-    return bool(session and session.light.is_seeded(name)) or twister.follows_from_seed(random.getstate())
+    return bool(session and session.light.is_seeded(name)) or generators.follows_from_seed(random.getstate())

@@ -1,4 +1,9 @@
-"""Run the earlier statements that a job of a sweep repeats before its cell."""
+"""Run the earlier statements that a job of a sweep repeats before its cell.
+
+Give the random generators the states that an import would leave if it ran for the first time.
+
+Some modules draw numbers when they are imported, but a worker's process may have them already.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +11,22 @@ import contextlib
 import logging
 import os
 import pickle
+import subprocess
+import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, cast
 
+from lakeshore.base.own_copy import module_command
 from lakeshore.base.patching import Assigned
 from lakeshore.cells import generators
-from lakeshore.cells.first_import import repeat_draws
 from lakeshore.cells.request import Cell, Repeated
 from lakeshore.cells.settings import loggers, process_settings
 from lakeshore.cells.shell import JobShell
 from lakeshore.errors import LakeshoreError
 from lakeshore.tracking import accesses
+from lakeshore.tracking.accesses import unobserved
 from lakeshore.tracking.outside import Outside
 from lakeshore.worker import os_process, output
 
@@ -157,3 +166,28 @@ def _run(shell: JobShell, cell: Cell, statement: Repeated, before: dict[str, Any
             "and start the sweep again."
         )
     return error
+
+
+def repeat_draws(earlier: list[str], code: str, states: dict[str, Any]) -> bool:
+    """Run an import in a new process, after `earlier` ones and from `states`. Return whether it worked."""
+    with unobserved(), tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "states")
+        file.write_bytes(pickle.dumps((sys.path, earlier, code, states)))
+        done = subprocess.run([*module_command(__name__), file], check=False)  # noqa: S603 - this module
+        if done.returncode == 0:
+            generators.restore(pickle.loads(file.read_bytes()))  # noqa: S301 - from `_serve`
+    return done.returncode == 0
+
+
+def _serve(file: Path) -> None:
+    sys.path[:], earlier, code, states = pickle.loads(file.read_bytes())  # noqa: S301 - from `repeat_draws`
+    for statement in (*earlier, *(f"import {name}" for name in states)):
+        with contextlib.suppress(Exception):  # the worker need not have all of the notebook's packages
+            exec(statement, {})  # noqa: S102 - the notebook's code
+    generators.restore(states)
+    exec(code, {})  # noqa: S102 - the notebook's code
+    file.write_bytes(pickle.dumps({name: generators.states()[name] for name in states}))
+
+
+if __name__ == "__main__":
+    _serve(Path(sys.argv.pop()))

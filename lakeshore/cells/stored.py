@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from lakeshore import wire
-from lakeshore.cells.oversized_results import Process, groups_of, leaving_out
+from lakeshore.cells.ending import Process, groups_of, leaving_out
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import FORMAT
 from lakeshore.errors import DispatchError, PackError

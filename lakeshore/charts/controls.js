@@ -1,6 +1,6 @@
-// Smoothing, zoom and the choice of scale for the plots of plot.py. See controls.py for the data.
+// Smoothing, zoom and the choice of scale for the plots of plot.py, which describes the data.
 // A plot's HTML is replaced on every update, so nothing here keeps an element: the user's choices are stored by
-// cell and plot, and each new element applies them. Only whole lines may be comments, since controls.py strips them.
+// cell and plot, and each new element applies them. Only whole lines may be comments, since plot.py strips them.
 (() => {
   const TAG = "lakeshore-plot-v2";
   if (customElements.get(TAG)) return;

@@ -40,11 +40,18 @@ from lakeshore.cli.options import (
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError, UnknownInvocation, WaitTimeout
 from lakeshore.operations import actions, wait
-from lakeshore.operations.find import MAX_NAMES, find_ids, full_id, namesake_hint, queue_not_found, rows_of
+from lakeshore.operations.find import (
+    MAX_NAMES,
+    check_one_notebook,
+    find_ids,
+    full_id,
+    namesake_hint,
+    queue_not_found,
+    rows_of,
+)
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import inventories_of
 from lakeshore.operations.ownership import of_owner, own_jobs, selected_owner, selecting
-from lakeshore.operations.senders import check_one_notebook
 from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.status import limits_of, limits_text
 from lakeshore.operations.summary import JobSummary, describe, summarize

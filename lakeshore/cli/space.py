@@ -21,8 +21,8 @@ from lakeshore.operations import space
 from lakeshore.operations.left_files import Expiry, FilePruning
 from lakeshore.operations.ownership import pruning, selecting
 from lakeshore.operations.prune_progress import ProgressLines
+from lakeshore.operations.space import kept_text, unfetched_jobs
 from lakeshore.operations.summary import summarize_queues
-from lakeshore.operations.unfetched_jobs import kept_text, unfetched_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Removal

@@ -15,10 +15,8 @@ from lakeshore.planes.file_checks import CHECK_SECONDS
 from lakeshore.planes.health import Finding
 from lakeshore.planes.store.jobs import Store
 from lakeshore.server.blobs import blob_store_at
-from lakeshore.server.file_backups import FileBackup, restored_blobs
-from lakeshore.server.missing_files import check_files, is_in
+from lakeshore.server.file_backups import FileBackup, check_files, find_place, is_in, restored_blobs
 from lakeshore.server.namespaces import NamespaceStore
-from lakeshore.server.storage_place import find_place
 
 
 def report_backup(files: FileBackup) -> tuple[dict[str, Any], str]:

@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from lakeshore.base.text import nearest, one_line, parse_literal
-from lakeshore.functions.parameter_types import expected_by
 from lakeshore.functions.source import label_of, signature_of
-from lakeshore.functions.typed_values import BareText, Reader
+from lakeshore.functions.typed_values import BareText, Reader, expected_by
 
 MOST_CALLS: Final = 2_000_000
 """The maximum number of combinations of the grids. All their jobs are in memory until they are stored."""

@@ -2,6 +2,11 @@
 
 A submit rejects what cannot be serialized, and a worker rejects what it is not allowed to run. The worker
 makes its checks before it unpickles or imports anything.
+
+Caches the serialized form of by-value functions for as long as nothing that they capture changes.
+
+A function is cached only if it captures nothing but constants, and functions, classes and modules. A captured
+list, instance or locally defined class may have been mutated, so such a function is pickled every time.
 """
 
 from __future__ import annotations
@@ -9,15 +14,21 @@ from __future__ import annotations
 import functools
 import hashlib
 import io
+import operator
 import pickle
 import platform
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from types import FunctionType, ModuleType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import cloudpickle
+from cloudpickle import cloudpickle as engine
 
+from lakeshore.analysis.bytecode import globals_captured
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base import caching
+from lakeshore.base.locks import Lock
 from lakeshore.base.text import nearest
 from lakeshore.base.text import size as shown_size
 from lakeshore.base.warning import warn_user
@@ -31,7 +42,7 @@ from lakeshore.errors import (
     RuntimeMismatch,
     TransportError,
 )
-from lakeshore.functions import cache, capture, uses
+from lakeshore.functions import capture, uses
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.deferred import annotation_state, generic_state
 from lakeshore.functions.pickler import (
@@ -47,7 +58,15 @@ from lakeshore.functions.pickler import (
 from lakeshore.functions.plain import NeedsParcel, PlainPickler, Uses
 from lakeshore.functions.project.mentions import is_self_contained
 from lakeshore.functions.reference import by_reference, from_registry, resolve_mounted, resolve_reference
-from lakeshore.functions.source import Block, label_of, qualname_of, register_lines, source_text, where
+from lakeshore.functions.source import (
+    Block,
+    extra_globals,
+    label_of,
+    qualname_of,
+    register_lines,
+    source_text,
+    where,
+)
 from lakeshore.inventory import current_inventory
 from lakeshore.planes.requirements import Requirements, listed, worker_advice
 from lakeshore.wire.codecs import marks_in
@@ -59,11 +78,9 @@ if TYPE_CHECKING:
     from lakeshore.shipping.git_trees.mount import Mount
 
 __all__ = ["capture_report", "describe", "resolve"]
-
 WARN_BYTES = 1 << 20
 _IN_PARTS = "pickle in parts"
 """The `kind` of a pickle whose buffers are stored in pieces."""
-
 RUNTIME = {
     "python": platform.python_version(),
     "impl": sys.implementation.name,
@@ -71,6 +88,13 @@ RUNTIME = {
     "pickle_protocol": PROTOCOL,
     "platform": f"{sys.platform}-{platform.machine()}",
 }
+MOST: Final = 64
+"""The maximum number of cached functions."""
+MOST_BYTES: Final = 64 * 1024
+"""The maximum size of a cached pickle."""
+_CONSTANT: Final = ATOMS | {CodeType}
+_ABSENT: Final = "absent"
+_BY_NAME: Final = (FunctionType, BuiltinFunctionType, ModuleType, type)
 
 
 def describe(fn: Callable[..., Any]) -> dict[str, Any]:
@@ -101,7 +125,7 @@ def by_value(
     body = fn.fn if isinstance(fn, BodyWrapper) else fn
     is_plain = issubclass(kind, PlainPickler)
     may_cache = limit is None and not args and not kwargs and type(body) is FunctionType
-    known = cache.look_up(body) if may_cache else None
+    known = look_up(body) if may_cache else None
     if known is not None and (known.uses is not None) == is_plain:
         return known.described, known.uses or Uses()
     file = SmallFile()
@@ -150,7 +174,7 @@ def by_value(
     if args or kwargs:
         described["bound"] = True
     if may_cache and pickler.by_name_only and not is_split:
-        cache.keep(body, described, pickler.functions, used if is_plain else None)
+        keep_description(body, described, pickler.functions, used if is_plain else None)
     return described, used
 
 
@@ -423,3 +447,72 @@ def check_runtime(name: object, runtime: object, *, exact: bool) -> None:
             f"{pickle.HIGHEST_PROTOCOL}. Run a worker with the Python version that was used to submit the "
             "job."
         )
+
+
+class Known(NamedTuple):
+    """A description, what it was made from and, for a plain call, what the function `uses`."""
+
+    uses: Any
+    described: dict[str, Any]
+    functions: list[tuple[FunctionType, tuple[str, ...]]]  # with the globals that each one uses
+    parts: list[Any]  # everything that they capture; the references prevent ids from being reused
+    modules: int  # the size of `sys.modules`, because a pickle lists the imported submodules that it uses
+
+
+_known: dict[int, Known] = {}
+_lock = Lock()
+
+
+def look_up(body: object) -> Known | None:
+    """Return the cached description of a function, or None if there is none or the function has changed."""
+    known = _known.get(id(body))
+    if known is None or known.modules != len(sys.modules):
+        return None
+    parts = _parts(known.functions)
+    same = len(parts) == len(known.parts) and all(map(operator.is_, parts, known.parts))
+    return known if same else None
+
+
+def keep_description(
+    body: object, described: dict[str, Any], functions: Iterable[FunctionType], uses: object
+) -> None:
+    """Cache a description, unless the functions capture something whose changes cannot be detected."""
+    if len(described["blob"]) > MOST_BYTES:
+        return
+    used = [(function, tuple(_globals_of(function))) for function in functions]
+    parts = _parts(used)
+    if not used or used[0][0] is not body or not all(map(_is_fixed, parts)):
+        return
+    with _lock:
+        known = Known(uses, described, used, parts, len(sys.modules))
+        caching.remember(_known, id(body), known, most=MOST)
+
+
+def _globals_of(function: FunctionType) -> set[str]:
+    return {*globals_captured(function.__code__), *extra_globals(function)}
+
+
+def _parts(functions: list[tuple[FunctionType, tuple[str, ...]]]) -> list[Any]:
+    """Return the code, attributes and captured values of the functions, in a fixed order."""
+    parts: list[Any] = [len(engine._PICKLE_BY_VALUE_MODULES)]
+    for function, names in functions:
+        parts += (function, function.__code__, function.__name__, function.__qualname__, function.__module__)
+        parts += (function.__doc__, *(function.__defaults__ or ()))
+        for table in (function.__kwdefaults__, function.__dict__):
+            if table:
+                parts += table
+                parts += table.values()
+        for cell in function.__closure__ or ():
+            try:
+                parts.append(cell.cell_contents)
+            except ValueError:  # an empty cell
+                parts.append(_ABSENT)
+        space = function.__globals__
+        parts += [space.get(name, _ABSENT) for name in names]
+    return parts
+
+
+def _is_fixed(part: object) -> bool:
+    if type(part) is tuple:
+        return all(map(_is_fixed, part))
+    return type(part) in _CONSTANT or isinstance(part, _BY_NAME)

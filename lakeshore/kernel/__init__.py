@@ -14,7 +14,7 @@ Four rules hold:
 
 1. The ipykernel has the only namespace. Messages are forwarded, not interpreted.
 2. A failure to save never fails a cell. A person's cell waits up to a second for a save, and a shell's
-   cell until the save is complete. `saving.budget` has the limits for all other cells.
+   cell until the save is complete. `saving.cell_session` has the limits for all other cells.
 3. After a recovery, the variables are those of one real moment, and whatever is missing is named.
 4. A finished cell never runs again unasked.
 """

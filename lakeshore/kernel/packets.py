@@ -187,7 +187,7 @@ class Start(NamedTuple):
     """How the kernel's process should start. `saves` is a directory, which may not exist yet.
 
     `repeated` has the number and the code of an interrupted cell that would have to start again.
-    A start `is_watched` if the previous one has failed. See `lakeshore.kernel.process.watched_start`.
+    A start `is_watched` if the previous one has failed. See `lakeshore.kernel.process.main`.
     """
 
     saves: str

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import re
 import sys
 import traceback
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from IPython.core import completer as ipython_completer
 from IPython.core.error import UsageError
 from IPython.core.magic import Magics, line_cell_magic, magics_class, needs_local_scope, no_var_expand
 
@@ -20,7 +23,9 @@ from lakeshore.base.start_up import collector_paused
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.debugging import restore_debugger, watch_debugger
 from lakeshore.errors import Detached, LakeshoreError
-from lakeshore.magics import commands, completion
+from lakeshore.magics import commands
+from lakeshore.magics.command_table import COMMANDS
+from lakeshore.magics.commands import CELL_COMMANDS, first_argument, flags
 from lakeshore.magics.line_commands import LineCommands
 from lakeshore.magics.overview import overview
 from lakeshore.notebook import detached_workers, first_line
@@ -31,8 +36,16 @@ from lakeshore.notebook.planes import TAB_SECONDS, impatient, plane_of
 from lakeshore.notebook.syntax_errors import restore_syntax_errors, show_syntax_error
 from lakeshore.notebook.tables import say
 from lakeshore.operations import connect
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import default_plane
 from lakeshore.planes.outage_notice import announcing_outages
+
+_LINE = re.compile(r"^\s*(?:[\w.,\s]+=\s*)?%lakeshore(\s+.*)?$")
+_CELL = re.compile(r"^%%lakeshore(\s+.*)?$")
+_REF_FLAGS = frozenset({"--after", "--after-any", "--attach"})
+_IDS = 50
+_HAS_CONTEXTS = hasattr(ipython_completer, "context_matcher")  # IPython 8.6 and later; Colab has 7
 
 
 @magics_class
@@ -41,7 +54,7 @@ class LakeshoreMagics(Magics):  # type: ignore[misc]
 
     def __init__(self, shell: Any) -> None:
         super().__init__(shell)
-        self.matcher = completion.matcher(shell, lambda: impatient(default_plane(), TAB_SECONDS))
+        self.matcher = matcher(shell, lambda: impatient(default_plane(), TAB_SECONDS))
         self._bodies: dict[int, list[int]] = {}
 
     @no_var_expand  # type: ignore[untyped-decorator]
@@ -201,7 +214,7 @@ def load(ipython: Any) -> None:
     _remove(ipython)
     magics = LakeshoreMagics(ipython)
     ipython.register_magics(magics)
-    completion.matchers_of(ipython).append(magics.matcher)
+    matchers_of(ipython).append(magics.matcher)
     session_of(ipython).start_recording(ipython)
     session_of(ipython).hook.start()
     session_of(ipython).hashes.start()
@@ -226,7 +239,7 @@ def _remove(ipython: Any) -> None:
     for kind in ("line", "cell"):
         manager.magics[kind].pop("lakeshore", None)
     matcher = getattr(magics, "matcher", None)
-    matchers = completion.matchers_of(ipython)
+    matchers = matchers_of(ipython)
     matchers[:] = [other for other in matchers if other is not matcher]
     if magics in ipython.configurables:  # `Magics` adds itself, for %config
         ipython.configurables.remove(magics)
@@ -238,3 +251,86 @@ def _remove(ipython: Any) -> None:
     session_of(ipython).hook.stop()
     session_of(ipython).stop_recording()
     Detached.command = "lakeshore cancel"
+
+
+def matcher(shell: Any, plane: Callable[[], Plane]) -> Any:
+    """Return an IPython matcher for the magics, to be added to `matchers_of(shell)`.
+
+    The matcher offers subcommands, flags, queue names and job ids. `plane` returns the current plane.
+    """
+    if not _HAS_CONTEXTS:
+
+        def match_line(line: str) -> list[str]:
+            word, texts = _complete(shell.Completer.text_until_cursor, plane)
+            # IPython 7 replaces only the end of a word that contains a delimiter such as `:`.
+            n_kept = len(word) - len(shell.Completer.splitter.split_line(word))
+            return sorted(text[n_kept:] for text in texts or [])
+
+        return match_line
+
+    @ipython_completer.context_matcher()  # type: ignore[untyped-decorator]
+    def match_context(context: Any) -> dict[str, Any]:
+        word, texts = _complete(context.text_until_cursor, plane, is_first_line=context.cursor_line == 0)
+        if texts is None:
+            return {"completions": []}
+        completions = [ipython_completer.SimpleCompletion(text=text, type="lakeshore") for text in texts]
+        return {"completions": completions, "matched_fragment": word, "suppress": True}
+
+    return match_context
+
+
+def matchers_of(shell: Any) -> list[Any]:
+    """Return the shell's list of the matchers that can suppress all other completions.
+
+    A shell with another kind of completer gets a list that nothing reads, and so has no completions of ours.
+    """
+    name = "custom_matchers" if _HAS_CONTEXTS else "magic_arg_matchers"
+    matchers = getattr(getattr(shell, "Completer", None), name, None)
+    return matchers if isinstance(matchers, list) else []
+
+
+def _complete(
+    before: str, plane: Callable[[], Plane], *, is_first_line: bool = True
+) -> tuple[str, list[str] | None]:
+    """Return the word before the cursor and its completions, which are None outside a lakeshore magic."""
+    pattern = _CELL if is_first_line and before.startswith("%%") else _LINE
+    match = pattern.match(before)
+    if match is None or match[1] is None:
+        return "", None
+    words = match[1].split()
+    word = "" if match[1][-1].isspace() else words.pop()
+    candidates = _candidates(words, word, plane, cell=pattern is _CELL)
+    return word, [text for text in candidates if text.startswith(word)]
+
+
+def _actions_of(command: str) -> list[str]:
+    first = first_argument([command]) if command in COMMANDS else None
+    return [] if first is None else list(first.choices or ())
+
+
+def _candidates(words: list[str], word: str, plane: Callable[[], Plane], *, cell: bool) -> Iterable[str]:
+    if not words:
+        return CELL_COMMANDS if cell else [name for name in COMMANDS if name not in CELL_COMMANDS]
+    command = words[0]
+    if command not in COMMANDS:
+        return []
+    if word.startswith("-"):
+        return flags(command)
+    if words == ["help"]:
+        return list(COMMANDS)
+    if command == "help":
+        return _actions_of(words[1]) if len(words) == 2 else []
+    if len(words) == 1 and (actions := _actions_of(command)):  # such as the `start` of `worker start`
+        return actions
+    first = first_argument(words)
+    kind = None if first is None else first.dest
+    try:
+        if command == "schedules":
+            return [schedule.name for schedule in capabilities(plane()).schedules()]
+        if words[-1] == "--queue" or (kind == "queue" and words[-1] not in _REF_FLAGS):
+            return sorted(plane().queues())
+        if kind in ("ref", "refs") or words[-1] in _REF_FLAGS:
+            return [row["id"] for row in plane().invocations(limit=_IDS)]
+    except LakeshoreError:  # completion must not raise if the plane is unavailable
+        pass
+    return []

@@ -625,7 +625,7 @@ def _next_steps(
     `with_worker` names the queues that have a worker. It is None if an agent starts the workers.
     """
     from lakeshore.notebook.detached_workers import start_command
-    from lakeshore.operations.served_queues import advice_for_member
+    from lakeshore.operations.takers import advice_for_member
     from lakeshore.planes.owners import may_change
 
     if not queues:

@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
-from lakeshore.metrics.advance import Advance
+from lakeshore.base.caching import remember
+from lakeshore.metrics.advance import Advance, Loop
 from lakeshore.metrics.bars import Bar, epoch_bar, html_bar, html_rows, loop_bar
 from lakeshore.metrics.curves import Curves
-from lakeshore.metrics.hints import Unplotted
-from lakeshore.metrics.labels import Labels, settings_label
 from lakeshore.metrics.layout import FIRST_NUMBER, NOTHING, Layout, Pair
 from lakeshore.metrics.lines import LONGEST_LINE, read_line
-from lakeshore.metrics.loops import Loop
-from lakeshore.metrics.names import is_never_metric, is_score, is_setting, key_of, split_in, with_split
-from lakeshore.metrics.numbers import AXES
-from lakeshore.metrics.runs import Change, Runs
+from lakeshore.metrics.names import (
+    REPEATS,
+    is_never_metric,
+    is_score,
+    is_setting,
+    key_of,
+    split_in,
+    with_split,
+)
+from lakeshore.metrics.numbers import AXES, LONGEST_KEY
+from lakeshore.metrics.reports import Unplotted
 from lakeshore.metrics.streams import Stream, in_table
 
 _UP: Final = "\x1b[A"
@@ -33,9 +40,14 @@ _LEAST_UNNAMED: Final = 3
 """The number of lines in which an unnamed number must rise before it counts as their counter."""
 _EPOCH_SUMMARY: Final = re.compile(r" - \d+s - ")
 """Matches the line for each epoch that Keras 2 prints instead of a bar."""
-
 _Point = tuple[float, str, float]
 """A value, an axis and a step."""
+_MOST_LABELS: Final = 8
+_MOST_KEYS: Final = 1024
+_Pairs = tuple[Pair, ...]
+_MOST_RUN_LABELS: Final = 64
+_MOST_RUN_KEYS: Final = 256
+_MOST_BARS: Final = 4
 
 
 class _Description(NamedTuple):
@@ -442,3 +454,158 @@ def _is_number(text: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+class Labels:
+    """The labels that each key has had. A label becomes a part of a key only once there is a second one.
+
+    A label is either words, which give a key such as ``cnn_loss``, or settings, which give ``loss (lr=0.1)``.
+    """
+
+    def __init__(self, curves: Curves, rename: Callable[[str, str], None]) -> None:
+        self._curves = curves
+        self._rename = rename
+        self._labels: dict[str, list[str]] = {}
+        self._known: dict[tuple[str, _Pairs], _Pairs] = {}  # results of `pairs_of` that are still valid
+
+    def state(self) -> dict[str, list[str]]:
+        """Return the labels of each key."""
+        return {key: list(labels) for key, labels in self._labels.items()}
+
+    def restore(self, state: dict[str, list[str]] | None) -> None:
+        """Continue from the `state` of an earlier attempt. Earlier releases stored None for no labels."""
+        self._labels = state or {}
+
+    def pairs_of(self, label: str, pairs: _Pairs) -> _Pairs:
+        """Return the pairs of a line with their final keys. A key that has too many labels is left out."""
+        known = self._known.get((label, pairs))
+        if known is not None:
+            return known
+        labelled = []
+        for pair in pairs:
+            key = self._key_of("_".join(filter(None, (label, pair.context))), pair.key)
+            if key == pair.key:  # the usual case, which needs no copy
+                labelled.append(pair)
+            elif key:
+                labelled.append(pair._replace(key=key))
+        return remember(self._known, (label, pairs), tuple(labelled), most=_MOST_KEYS)
+
+    def name_first(self, key: str, label: str) -> None:
+        """Give a label to the values of a key that has had none so far."""
+        if self._labels.get(key, [""]) == [""]:
+            self._labels[key] = [label]
+            self._known.clear()
+
+    def _key_of(self, label: str, key: str) -> str:
+        labels = self._labels.get(key)
+        if labels is None:
+            if len(self._labels) >= _MOST_KEYS:
+                return key
+            # A curve may be from lines without a label, or from the attempt that saved a checkpoint.
+            is_known = key in self._curves or (label and _joined(label, key) in self._curves)
+            labels = self._labels[key] = [""] if is_known else [label]
+        if label not in labels:
+            if len(labels) >= _MOST_LABELS:
+                return ""
+            if len(labels) == 1:  # the curve of the first label has had the plain key until now
+                self._rename(key, _joined(labels[0], key))
+            labels.append(label)
+            self._known.clear()
+        return key if len(labels) == 1 else _joined(label, key)
+
+
+def settings_label(settings: Sequence[Pair], numbers: Sequence[str]) -> str:
+    """Return a label such as ``lr=0.1``. Repeats such as folds get none, so they share their keys."""
+    return ", ".join(f"{pair.key}={numbers[pair.at]}" for pair in settings if pair.key not in REPEATS)
+
+
+def _joined(label: str, key: str) -> str:
+    label = label[: LONGEST_KEY // 2]
+    if "=" in label:
+        return f"{key[: LONGEST_KEY // 2 - 3]} ({label})"
+    return f"{label}_{key}"[:LONGEST_KEY] if label else key
+
+
+class Change(Enum):
+    """Whether an epoch begins the first training, a later one, or neither."""
+
+    FIRST = auto()
+    OTHER = auto()
+    RESTART = auto()
+
+
+class Runs:
+    """Passes the changes of the epoch to the curves, and decides which settings name a run."""
+
+    def __init__(self, curves: Curves) -> None:
+        self._curves = curves
+        self._epochs: dict[str, list[float]] = {}  # the lowest and the latest of each source
+        self._trained = 0.0  # the epoch of the latest line that also had a step and values
+        self._labels: list[str] = []
+        self._place = [0.0, 0.0]  # the epoch and the step of the latest line with settings
+        self._is_scheduled = False
+        self._bars: dict[str, list[str]] = {}  # the kinds of bar that have shown each key
+
+    def state(self) -> dict[str, Any]:
+        """Return what `restore` needs."""
+        return {
+            "epochs": dict(self._epochs),
+            "trained": self._trained,
+            "labels": list(self._labels),
+            "place": self._place,
+            "is_scheduled": self._is_scheduled,
+            "bars": {key: list(kinds) for key, kinds in self._bars.items()},
+            "breaks": dict(self._curves.breaks),
+            "long_counters": sorted(self._curves.long_counters),
+            "forms": self._curves.forms.state(),
+        }
+
+    def restore(self, state: dict[str, Any]) -> None:
+        """Continue from the `state` of an earlier attempt."""
+        self._epochs = state["epochs"]
+        self._trained = state["trained"]
+        self._labels = state["labels"]
+        self._place = state["place"]
+        self._is_scheduled = state["is_scheduled"]
+        self._bars = state["bars"]
+        self._curves.breaks = state["breaks"]
+        self._curves.long_counters = set(state["long_counters"])
+        self._curves.forms.restore(state["forms"])
+
+    def epoch(self, source: str, epoch: float) -> Change:
+        """Take an epoch. Streams and bars are separate sources, because they may count differently."""
+        known = self._epochs.get(source)
+        if known is not None and epoch == known[1]:
+            return Change.OTHER
+        lowest = epoch if known is None else min(epoch, known[0])
+        self._epochs[source] = [lowest, epoch]
+        if known is not None and epoch == lowest:  # other earlier epochs are mentioned in passing
+            self._curves.begin_run()
+            return Change.RESTART
+        self._curves.begin_epoch()
+        return Change.FIRST if known is None else Change.OTHER
+
+    def epoch_of_step(self, source: str, epoch: float) -> None:
+        """Take the epoch of a line with a step and values. If it goes back, it is not said in passing."""
+        if epoch < self._trained and epoch != self._epochs[source][0]:  # `epoch` handles the lowest one
+            self._curves.begin_run()
+        self._trained = epoch
+
+    def key_in_bar(self, key: str, kind: str, axis: str) -> str:
+        """Return the key of a bar's value. Bars of different lengths may be about different data."""
+        if len(self._bars) >= _MOST_RUN_KEYS:
+            return key
+        kinds = self._bars.setdefault(f"{axis} {key}", [])
+        if kind not in kinds and len(kinds) < _MOST_BARS:
+            kinds.append(kind)
+        number = kinds.index(kind) + 1 if kind in kinds else _MOST_BARS
+        return key if number == 1 else f"{key} (bar={number})"
+
+    def label(self, settings: str, epoch: float, step: float) -> str:
+        """Return the settings of a line if they name its run. Those that change during a run do not."""
+        place = [epoch, step]
+        if settings not in self._labels and len(self._labels) < _MOST_RUN_LABELS:
+            self._is_scheduled |= len(self._labels) == 1 and place > self._place
+            self._labels.append(settings)
+        self._place = place
+        return self._labels[0] if self._is_scheduled else settings

@@ -9,10 +9,18 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.metrics.forms import CHECKED_COUNTS, Forms, alternates
 from lakeshore.metrics.layout import Pair
-from lakeshore.metrics.numbers import EXACT_POINTS, MAX_KEYS, MAX_POINTS, Metric, as_float, is_number
-from lakeshore.metrics.pieces import Piece, piece
-from lakeshore.metrics.reports import OUTLINE_POINTS
-from lakeshore.metrics.thinning import Group, Points, thinned
+from lakeshore.metrics.numbers import (
+    EXACT_POINTS,
+    MAX_KEYS,
+    MAX_POINTS,
+    Group,
+    Metric,
+    Points,
+    as_float,
+    is_number,
+    thinned,
+)
+from lakeshore.metrics.reports import OUTLINE_POINTS, Piece, piece
 
 KEPT_POINTS: Final = 3 * EXACT_POINTS
 """The room for the written points of a curve. They are all kept, because a curve may be written again."""

@@ -15,7 +15,6 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.caching import remember
-from lakeshore.metrics.counts import with_plain_counts
 from lakeshore.metrics.forms import form_of
 from lakeshore.metrics.layout import FIRST_NUMBER, NOTHING, Layout, Pair, position
 from lakeshore.metrics.names import (
@@ -24,15 +23,14 @@ from lakeshore.metrics.names import (
     SETTING,
     SPLITS,
     is_measure,
+    is_never_metric,
     is_score,
     is_setting,
     key_of,
     split_in,
 )
 from lakeshore.metrics.orders.rewrite import in_usual_order
-from lakeshore.metrics.pairs import LEVEL, MOST_WORDS, pairs_in
-from lakeshore.metrics.phrases import EVENT, FILLER, without_phrases
-from lakeshore.metrics.tables import headers_in
+from lakeshore.metrics.pairs import EVENT, FILLER, LEVEL, MOST_WORDS, pairs_in, without_phrases
 
 LONGEST_LINE: Final = 4000
 _SHAPE: Final = bytes.maketrans(b"123456789", b"000000000")
@@ -125,9 +123,43 @@ _SERIES_ROW: Final = re.compile(r"\S+(?: \S+)?(?<![:=]) {3,}\0\s*")
 _TRIAL: Final = re.compile(r"\bTrial (\0) finished with values?: (\[?\0(?:, \0)*)")
 _BEST_TRIAL: Final = re.compile(r"Best is trial \0 with value: (\0)")
 _BEST_FOLLOWS: Final = re.compile(r"[Bb]est iteration(?: is)?:\s*$")
-
-
 _Cut = Callable[[str], Sequence[str]]
+_BORDERS: Final = " \t|│┃"
+_WIDE_GAP: Final = re.compile(r"\s*[|│┃,;]\s*|\s{2,}|\t")
+_GAP: Final = re.compile(r"[\s|│┃,;]+")
+_AFTER_SPLIT: Final = re.compile(rf"\b({'|'.join(SPLITS)}) (?=\w)", re.IGNORECASE)
+_NAME: Final = re.compile(r"[^\W\d][\w/@^.()%\- ]*")
+_COUNT: Final = re.compile(r"(\d{1,15})(?:/(\d{1,15}))?")
+_VALUE: Final = re.compile(r"([-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?|nan|NaN|-?inf)(?: ?[%s])?")
+_MOST_COLUMNS: Final = 40
+_LABEL_COLUMNS: Final = frozenset({"data", "mode", "model", "name", "phase", "set", "split", "stage"})
+_REMARK: Final = re.compile(r"[+*]|\(.*\)")
+_FLAG_COLUMNS: Final = frozenset({"cp", "best", "saved"})
+"""These columns have a flag in some rows and are blank in the others."""
+_FACTORS: Final = {"k": 10**3, "m": 10**6, "b": 10**9, "g": 10**9}
+_COUNTER_NAME: Final = rf"(?i:{'|'.join(COUNTERS)}|it)"
+_LONG_COUNT: Final = (
+    r"(?:\d{1,3}(?:[_'\u2019\u00a0\u2009\u202f]\d{3}){1,4}"
+    r"|\d(?:\.\d{1,15})?e\+?\d\d?"
+    r"|\d{1,15}(?:,\d{3}){0,4}(?:\.\d{1,15})?"
+    # In "step 3 k=5", the letter is a name, and in "step 3m 20s" a unit of time.
+    r"(?:[kKMBG]|m(?! \d+s)| [kKM](?! ?[:=]? ?\d)|st|nd|rd|th)?)(?!\w|\.\d)"
+)
+_ANY_COUNT: Final = re.compile(_LONG_COUNT)
+_OF_TOTAL: Final = rf" {{0,8}}(?:/|of) {{0,8}}{_LONG_COUNT}"
+_ABBREVIATED: Final = re.compile(
+    rf"(?<![\w/-])(?<!per ){_COUNTER_NAME}['\"]?[ \t:=#\[('\"]{{1,12}}{_LONG_COUNT}(?:{_OF_TOTAL})?"
+    rf"|(?<=[Aa]fter ){_LONG_COUNT}(?= {_COUNTER_NAME})"
+    rf"|(?:^|\[) {{0,8}}{_LONG_COUNT}{_OF_TOTAL}(?=[\] :])"
+)
+_SPACED: Final = re.compile(
+    r"(\b(?:step|iter|iteration)[ :=]{1,8})(\d{1,3}(?: \d{3}){1,3})"
+    r"(?=[ :,|]{1,3}((?:\w+ )?\w+)[ :=]{1,3}-?\d)",
+    re.IGNORECASE,
+)
+_AMOUNT: Final = re.compile(r"\b(\w{1,60})(['\"]?[ :=]{1,8}['\"]?-?)(\d{1,15}(?:\.\d{1,15})?[kKMB])(?![\w/])")
+_COUNTED: Final = ("tokens", "samples", "examples", "images", "frames", "steps", "seen", "return")
+_ABBREVIATION_CUE: Final = re.compile(r"\d(?:[^\d.,:/ ]| [kKM\d])")
 
 
 class _Shape(NamedTuple):
@@ -408,3 +440,108 @@ def _counters(template: str, text: str) -> tuple[Layout, str]:
     text = _COUNTED_AFTER.sub(counted_after, _COUNTER.sub(named, text))
     text = _BARE_COUNTERS.sub(bare, text)
     return Layout(**found), text
+
+
+class Row(NamedTuple):
+    """The cells of a row.
+
+    Attributes
+    ----------
+    counters : dict
+        The count and its total, which may be empty, by axis.
+    values : dict
+        The text of each number, by key.
+    label : str
+        The model or the part of the data that the row is about.
+    """
+
+    counters: dict[str, tuple[str, str]]
+    values: dict[str, str]
+    label: str
+
+
+def headers_in(line: str) -> tuple[tuple[str, ...], ...]:
+    """Return the ways to read a line as a header. Only the rows show whether a name may contain a space."""
+    headers = []
+    for gap in (_WIDE_GAP, _GAP):
+        names = gap.split(_AFTER_SPLIT.sub(r"\1_", line.strip(_BORDERS)))
+        if not 2 <= len(names) <= _MOST_COLUMNS or not all(map(_NAME.fullmatch, names)):
+            continue
+        keys = [key_of(name.removesuffix("(%)")) for name in names]
+        keys = [key.removesuffix("s") if key.removesuffix("s") in COUNTERS else key for key in keys]
+        is_prose = any(FILLER.fullmatch(key) or key in SPLITS for key in keys) and gap is _GAP
+        if not is_prose and len(set(keys)) == len(keys) and not COUNTERS.keys().isdisjoint(keys):
+            headers.append(tuple(key for key in keys if key not in _FLAG_COLUMNS))
+    return tuple(dict.fromkeys(headers))
+
+
+def is_any_header(line: str) -> bool:
+    """Return whether a line consists of names in columns, and so ends the table before it."""
+    names = _WIDE_GAP.split(line.strip(_BORDERS))
+    return "," not in line and len(names) > 1 and all(name.replace("_", "").isalpha() for name in names)
+
+
+def read_row(headers: Sequence[Sequence[str]], line: str) -> Row | None:
+    """Return the cells of a line, or None unless it has exactly one for each column of a header."""
+    for gap in (_GAP, _WIDE_GAP):
+        cells = [cell for cell in gap.split(line.strip(_BORDERS)) if not _REMARK.fullmatch(cell)]
+        for keys in headers:
+            if len(keys) == len(cells) and (row := _row(keys, cells)) is not None:
+                return row
+    return None
+
+
+def _row(keys: Sequence[str], cells: Sequence[str]) -> Row | None:
+    counters = {}
+    values = {}
+    labels = []
+    n_unread = 0
+    for key, cell in zip(keys, cells, strict=True):
+        if key in COUNTERS:
+            count = _COUNT.fullmatch(cell)
+            if count is None:
+                return None
+            counters[COUNTERS[key]] = (count[1], count[2] or "")
+        elif key in _LABEL_COLUMNS:
+            labels.append(key_of(cell))
+        elif value := _VALUE.fullmatch(cell):
+            if not is_never_metric(key):
+                values[key] = value[1]
+        else:
+            n_unread += 1
+    if not values or n_unread > len(values) + 1:
+        return None
+    return Row(counters, values, "_".join(labels))
+
+
+def with_plain_counts(line: str) -> str:
+    """Return a line in which each counter and its total consist of digits."""
+    if not _ABBREVIATION_CUE.search(line):
+        return line
+    line = _AMOUNT.sub(_plain_amount, line)
+    line = _SPACED.sub(_without_spaces, line)
+    return _ABBREVIATED.sub(lambda counter: _ANY_COUNT.sub(_plain, counter[0]), line)
+
+
+def _plain_amount(amount: re.Match[str]) -> str:
+    """Write out ``tokens=2M`` and ``reward 1.2k``. After another name, the letter may be a unit."""
+    name, separator, number = amount.groups()
+    if not (is_score(key_of(name)) or name.lower().endswith(_COUNTED)):
+        return amount[0]
+    return name + separator + _ANY_COUNT.sub(_plain, number)
+
+
+def _without_spaces(counter: re.Match[str]) -> str:
+    """Join the digits in ``step 1 500 loss 0.4``, but not in ``step 1 500 ms loss 0.4``."""
+    name, digits, following = counter.groups()
+    first = key_of(following.split()[0])
+    return name + digits.replace(" ", "") if is_score(first) or first in SPLITS else counter[0]
+
+
+def _plain(count: re.Match[str]) -> str:
+    text = re.sub(r"[^\d.ekmbg]", "", count[0].lower())
+    if text[-1] in _FACTORS:
+        return str(round(float(text[:-1]) * _FACTORS[text[-1]]))
+    if "e" in text and float(text).is_integer():
+        return str(round(float(text)))
+    return count[0] if "," in count[0] or "e" in text else text

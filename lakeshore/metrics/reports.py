@@ -18,23 +18,41 @@ Four other values may precede a status. The key that marks them comes first:
 
 - ``{"points": pieces, "groups": groups}``: the new points. A piece is ``[key, axis, data, is_whole]``. The
   groups of each piece are in a separate list, which the oldest journals lack. See
-  `lakeshore.metrics.pieces`.
+  `lakeshore.metrics.reports`.
 - ``{"outline": pieces, "groups": groups}``: a coarse version of each whole curve, for readers of many jobs.
 - ``{"saved": tag, "curves": positions}``: where the curves stood when the checkpoint with this tag was saved.
 - ``{"drop": keys}``: the former keys of curves that were renamed.
+
+Encodes the parts of a curve for `lakeshore.metrics.reports`. This is a stored format.
+
+The data of a piece is all x values and then all y values, as little-endian doubles. Its groups are empty, or
+three little-endian floats for each point: the size, the shift, and the mean minus the point's value if that
+is finite. The difference keeps the precision of a flat curve. A size of 0 means that a point has no group.
 """
 
 from __future__ import annotations
 
+import math
+import re
+import struct
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice, repeat
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
-from lakeshore.metrics.hints import HINTS
 from lakeshore.metrics.names import Goal
-from lakeshore.metrics.numbers import MAX_GOALS, MAX_KEYS, MAX_POINTS, Metric, Progress, as_float, is_number
-from lakeshore.metrics.pieces import Piece, points_in
+from lakeshore.metrics.numbers import (
+    MAX_GOALS,
+    MAX_KEYS,
+    MAX_POINTS,
+    Group,
+    Metric,
+    Points,
+    Progress,
+    as_float,
+    is_number,
+)
 from lakeshore.metrics.usage import Usage
 
 OUTLINE_POINTS: Final = 64
@@ -49,6 +67,24 @@ _LARGE_BYTES: Final = 512 * 1024
 """The room in any other value. It must fit into one frame, since frames are read singly."""
 _USAGE_TYPES: Final = frozenset({int, float, bool, type(None)})
 _Entry = TypeVar("_Entry", bound=Sequence[Any])
+_POINT_BYTES: Final = 16
+_GROUP: Final = struct.Struct("<3f")
+_LARGEST_FLOAT: Final = 3e38
+UNNAMED, UNRELATED = "unnamed", "unrelated"
+"""The reasons. They are stored, see `lakeshore.metrics.reports`."""
+_FIX: Final = 'Print a counter and a name, as in `print(f"epoch {epoch} loss={loss}")`, or call `run.log`.'
+HINTS: Final = {
+    UNNAMED: f"There is no plot, because it is unclear what the printed numbers measure. {_FIX}",
+    UNRELATED: f"There is no plot, because the printed scores seem to come from different runs. {_FIX}",
+}
+_LEAST_LINES: Final = 3
+_MOST_LINES: Final = 500
+"""A job whose first lines show no such loop is not watched further."""
+_LONGEST_LINE: Final = 200
+_DECIMAL: Final = re.compile(r"(?<![\w.:])\d+\.\d+(?![.\d])")
+_NUMBER: Final = re.compile(r"-?\d[\d.e+-]*")
+_DATA: Final = re.compile(r"^ |   |^\[\[|^array\(")
+"""Matches a row of a printed array or DataFrame."""
 
 
 def reports_of(
@@ -278,3 +314,78 @@ def _usage_in(value: Any) -> Usage | None:
     if not all(each is None or 0 <= each < 2**63 for each in fields):
         return None
     return Usage(*fields)
+
+
+class Piece(NamedTuple):
+    """An encoded part of a curve. A whole piece replaces the curve."""
+
+    key: str
+    axis: str
+    data: bytes
+    is_whole: bool
+    groups: bytes
+
+
+def piece(key: str, axis: str, points: Points, *, is_whole: bool) -> Piece:
+    """Encode a part of a curve."""
+    n = len(points.values)
+    data = struct.pack(f"<{2 * n}d", *points.places, *points.values)
+    groups = bytearray(_GROUP.size * n if points.groups else 0)
+    for index, (size, shift, mean) in points.groups.items():
+        excess = mean - _base(points.values[index])
+        if size + abs(shift) + abs(excess) < _LARGEST_FLOAT:
+            _GROUP.pack_into(groups, _GROUP.size * index, size, shift, excess)
+    return Piece(key, axis, data, is_whole, bytes(groups))
+
+
+def points_in(data: Any, packed_groups: Any) -> Points | None:
+    """Decode a piece, or return None if its data is malformed. Malformed groups are ignored."""
+    if type(data) is not bytes or not data or len(data) % _POINT_BYTES:
+        return None
+    n = len(data) // _POINT_BYTES
+    numbers = struct.unpack(f"<{2 * n}d", data)
+    values = numbers[n:]
+    groups = {}
+    if type(packed_groups) is bytes and len(packed_groups) == _GROUP.size * n:
+        for index, (size, shift, excess) in enumerate(_GROUP.iter_unpack(packed_groups)):
+            if size > 0 and math.isfinite(size + shift + excess):
+                groups[index] = Group(size, shift, _base(values[index]) + excess)
+    return Points(numbers[:n], values, groups)
+
+
+def _base(value: float) -> float:
+    return value if math.isfinite(value) else 0.0
+
+
+class Unplotted:
+    """Counts the lines that differ only in their numbers.
+
+    Attributes
+    ----------
+    reason : str
+        A key of `HINTS` once there are enough such lines, and empty until then.
+    is_watching : bool
+        Whether further lines can still give a reason.
+    """
+
+    def __init__(self) -> None:
+        self.reason = ""
+        self.is_watching = True
+        self._n_lines = 0
+        self._forms: Counter[str] = Counter()
+        self._lines: set[str] = set()
+
+    def take(self, line: str, *, has_scores: bool) -> None:
+        """Take a printed line."""
+        self._n_lines += 1
+        self.is_watching = self._n_lines < _MOST_LINES
+        if len(line) > _LONGEST_LINE or not _DECIMAL.search(line) or _DATA.search(line):
+            return
+        if line in self._lines:
+            return
+        self._lines.add(line)
+        form = _NUMBER.sub("0", line)
+        self._forms[form] += 1
+        if self._forms[form] >= _LEAST_LINES:
+            self.reason = UNRELATED if has_scores else UNNAMED
+            self.is_watching = False

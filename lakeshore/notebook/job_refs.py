@@ -1,4 +1,10 @@
-"""Find the jobs that the argument of a magic means, and wait for them so that Ctrl-C works promptly."""
+"""Find the jobs that the argument of a magic means, and wait for them so that Ctrl-C works promptly.
+
+Remember the job of a whole cell under the names that its last statement assigns.
+
+``model = trainer.fit()`` assigns `model` in the job. The notebook's variable keeps its value, so it cannot
+hold the id.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeGuard
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeGuard
 
 from IPython.core.error import UsageError
 from IPython.core.getipython import get_ipython
@@ -29,14 +35,20 @@ from lakeshore.errors import (
     UnknownInvocation,
     WaitTimeout,
 )
-from lakeshore.notebook import cell_targets
 from lakeshore.notebook.notes import abridged
 from lakeshore.notebook.origin import notebook_path
 from lakeshore.notebook.tables import say
-from lakeshore.operations.find import MAX_NAMES, find_ids, nearest_name, rows_of
+from lakeshore.operations.find import (
+    MAX_NAMES,
+    find_ids,
+    is_generated,
+    nearest_name,
+    own_among,
+    rows_of,
+    senders_of,
+)
 from lakeshore.operations.members import Members
 from lakeshore.operations.ownership import own_jobs, typed_key
-from lakeshore.operations.senders import is_generated, own_among, senders_of
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.operations.wait import Watch, wait_for
 from lakeshore.planes.contract import JobRow, Plane, check_id
@@ -93,7 +105,7 @@ def find_own(plane: Plane, ref: str, namespace: Mapping[str, Any], *, newest: bo
     if len(ids) == 1:
         _note_hidden_name(plane, ref, ids[0])
     if not ids and ref.isidentifier() and not any(ids_in(namespace.get(ref))):
-        if (of_cell := cell_targets.job_of(ref)) is not None:
+        if (of_cell := job_of(ref)) is not None:
             return [] if plane.get(of_cell) is None else [of_cell]
         if newest:
             return _once_assigned_to(plane, ref)
@@ -137,7 +149,7 @@ def _once_assigned_to(plane: Plane, name: str) -> list[str]:
 def held_by(plane: Plane, ref: str, namespace: Mapping[str, Any]) -> list[str]:
     """Return the ids in the variable `ref` if all of them are jobs on this plane, or else an empty list."""
     held = list(ids_in(namespace.get(ref)))
-    of_cell = cell_targets.job_of(ref, held) if held else None
+    of_cell = job_of(ref, held) if held else None
     if of_cell is not None and plane.get(of_cell) is not None:
         say([f"{ref} still holds an earlier id; using job {of_cell}, whose cell has assigned {ref} since"])
     ids = held if of_cell is None else [of_cell]
@@ -159,7 +171,7 @@ def chosen(
         )
     variable = ""
     held = list(ids_in(namespace.get(ref)))
-    if of_cell := cell_targets.job_of(ref, held):
+    if of_cell := job_of(ref, held):
         variable = f" (the last cell that assigned {ref} was {of_cell}, which is not a job on {plane!r})"
     elif held:
         variable = f" (the variable {ref} holds {held[0]}, which is not a job on {plane!r})"
@@ -376,3 +388,32 @@ def as_magic(plane: Plane, suggestion: Suggestion) -> str:
 def envelope_of(plane: Plane, id: str) -> wire.Envelope | None:
     """Return a job's envelope, or None for a plain payload."""
     return stored_envelope(plane.envelope(id))
+
+
+class Target(NamedTuple):
+    """The job of a whole cell, and the ids of the earlier jobs that the variable held at the submission."""
+
+    id: str
+    outdated: list[str]
+
+
+_targets: Final[dict[str, Target]] = {}
+
+
+def remember(name: str, id: str, held: Iterable[str]) -> None:
+    """Let a name refer to a job, although its variable may still hold other ids."""
+    _targets[name] = Target(id, list(held))
+
+
+def forget(names: Iterable[str]) -> None:
+    """Let these names refer to the ids in their variables again."""
+    for name in names:
+        _targets.pop(name, None)
+
+
+def job_of(name: str, held: Sequence[str] = ()) -> str | None:
+    """Return the job that a name refers to, unless its variable has got the ids in `held` since then."""
+    target = _targets.get(name)
+    if target is None or (held and list(held) != target.outdated):
+        return None
+    return target.id

@@ -15,13 +15,13 @@ from IPython.core.error import UsageError
 from lakeshore.base.text import exact_duration, plural, size
 from lakeshore.context import run
 from lakeshore.errors import DispatchError
-from lakeshore.notebook import cell_targets, job_refs, sweep_refs
+from lakeshore.notebook import job_refs, sweep_refs
 from lakeshore.notebook.panels.surface import can_ask
 from lakeshore.notebook.planes import flag, impatient
 from lakeshore.notebook.tables import Count, say
 from lakeshore.operations import space
 from lakeshore.operations.prune_progress import ProgressLines
-from lakeshore.operations.unfetched_jobs import kept_text, unfetched_jobs
+from lakeshore.operations.space import kept_text, unfetched_jobs
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.space import Removal, Space
@@ -37,7 +37,7 @@ _AMPLE_BYTES: Final = 20 * 1024**3
 def jobs_to_delete(plane: Plane, ref: str, namespace: Mapping[str, Any], notebook: str | None) -> list[str]:
     """Return the ids that a REF refers to. Some jobs of a variable may have been deleted already."""
     ids = list(job_refs.ids_in(namespace.get(ref)))
-    held = [] if cell_targets.job_of(ref, ids) else [id for id in ids if plane.get(id) is not None]
+    held = [] if job_refs.job_of(ref, ids) else [id for id in ids if plane.get(id) is not None]
     return held or sweep_refs.resolve(plane, ref, namespace, notebook, newest=False)
 
 

@@ -9,10 +9,9 @@ from lakeshore.base.text import age, one_line
 from lakeshore.errors import UnknownInvocation
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.tables import say
-from lakeshore.operations.find import completed, recent_sweeps, stored_members
+from lakeshore.operations.find import completed, is_generated, recent_sweeps, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.ownership import typed_key
-from lakeshore.operations.senders import is_generated
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import working_folder

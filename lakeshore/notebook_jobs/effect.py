@@ -6,8 +6,15 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from lakeshore.base.graphs import reached_from
-from lakeshore.notebook_jobs.parameters import DEFAULTS, INJECTED, has_tag, injection_index, statements_of
-from lakeshore.notebook_jobs.statements import ANY_NAME, Statement
+from lakeshore.notebook_jobs.parameters import (
+    ANY_NAME,
+    DEFAULTS,
+    INJECTED,
+    Statement,
+    has_tag,
+    injection_index,
+    statements_of,
+)
 
 
 def check_effect(notebook: Mapping[str, Any], names: Collection[str]) -> list[str]:

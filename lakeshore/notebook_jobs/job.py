@@ -26,7 +26,7 @@ from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import machine_id
 from lakeshore.shipping import standby
 from lakeshore.shipping.shipment import Shipment
-from lakeshore.shipping.standby_limits import limits_of_calls
+from lakeshore.shipping.standby import limits_of_calls
 from lakeshore.wire import Envelope
 from lakeshore.worker.outcome import Document
 

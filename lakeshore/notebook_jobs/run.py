@@ -2,31 +2,49 @@
 
 from __future__ import annotations
 
+import ast
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import re
+import signal
 import socket
+import subprocess
+import sys
 import tempfile
+import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 import nbformat.v4
+from jupyter_client import AsyncKernelManager
+from jupyter_client.kernelspec import KernelSpec, KernelSpecManager, NoSuchKernel
 from nbclient import NotebookClient
 from nbclient.exceptions import CellExecutionError, DeadKernelError
+from nbformat.v4 import new_code_cell
 
 from lakeshore import settings, wire
 from lakeshore.base import posix
 from lakeshore.base.text import first_line, size
+from lakeshore.errors import DispatchError, JobCancelled
 from lakeshore.metrics.memory import MemoryKills
 from lakeshore.metrics.meter import Meter
 from lakeshore.notebook_jobs.carried import MACHINE_KEY
 from lakeshore.notebook_jobs.effect import check_effect
-from lakeshore.notebook_jobs.inject import inject
-from lakeshore.notebook_jobs.kernel import Kernel, find_kernel
+from lakeshore.notebook_jobs.parameters import (
+    ANY_NAME,
+    DEFAULTS,
+    INJECTED,
+    has_tag,
+    injection_index,
+    is_python,
+    language_of,
+    statements_of,
+)
 from lakeshore.notebook_jobs.relay import Receiver, receiving
 from lakeshore.planes.paths import has_files_of
 from lakeshore.shipping import standby
@@ -44,6 +62,22 @@ _SUCCESS: Final = ("", "0", "None", "False")
 _HOW_TO_EXIT: Final = re.compile(r"^.*UserWarning: To exit: use 'exit'.*\n(?: +warn\(.*\n)?", re.MULTILINE)
 """IPython's advice after `sys.exit`, which is for a terminal."""
 _OVERWRITTEN: Final = re.compile(r"^[^\n]*\r(?=[^\n])", re.MULTILINE)  # without ^ it takes quadratic time
+EXIT_SECONDS: Final = 5.0
+"""How long a kernel has to exit after its last cell."""
+STOP_SECONDS: Final = 3.0
+"""How long an interrupted kernel has to exit. The worker kills the job's own process after 5 s."""
+_LONGEST_SOCKET: Final = 100
+"""The maximum length of a socket path prefix. Whole paths: 104 bytes on macOS, 108 on Linux; see unix(7)."""
+_GUARDED: Final = """\
+exec 3<&0 </dev/null
+( { read _ <&3; kill -9 0; } & )
+exec 3<&-
+exec "$@"
+"""
+"""A script that runs a command, and kills its process group when the other end of stdin is closed.
+
+The watching process must not be a child of the command, since a kernel kills its children before it exits.
+"""
 
 
 class Notebook(Protocol):
@@ -253,3 +287,220 @@ def _traceback_of(cell: Any) -> str:
     """Return the traceback of a cell's error, or an empty string."""
     errors = (each.traceback for each in cell.outputs if each.output_type == "error")
     return COLOUR.sub("", "\n".join(next(errors, ())))
+
+
+def inject(notebook: Any, parameters: Mapping[str, Any], folder: Path) -> None:
+    """Insert the cell that assigns this run's parameters, replacing any from an earlier run.
+
+    Each later cell of defaults is followed by another injected cell for the parameters that it sets. Values
+    that cannot be written as source code are pickled into `folder`.
+
+    Raises
+    ------
+    ModuleNotFoundError
+        If the notebook's language is not Python and papermill, which supports others, is not installed.
+    """
+    if not parameters:
+        return
+
+    def assigning(values: Mapping[str, Any]) -> list[Any]:
+        if not values:
+            return []
+        source = _python(values, folder) if is_python(notebook) else _translated(notebook, values)
+        return [new_code_cell(source, metadata={"tags": [INJECTED]})]
+
+    start = injection_index(notebook)
+    cells = [*notebook.cells[:start], *assigning(parameters)]
+    for cell in notebook.cells[start:]:
+        if not has_tag(cell, INJECTED):
+            cells.append(cell)
+        if has_tag(cell, DEFAULTS):
+            each = statements_of(notebook, cell)
+            bound = {name for one in each for name in (one.reads if one.node is None else one.binds)}
+            cells += assigning({k: v for k, v in parameters.items() if k in bound or ANY_NAME in bound})
+    notebook.cells = cells
+
+
+def _python(parameters: Mapping[str, Any], folder: Path) -> str:
+    lines = []
+    modules = set()
+    for name, given in parameters.items():
+        value = _plain(given)
+        if isinstance(value, float) and not math.isfinite(value):
+            lines.append(f"{name} = float('{value}')")
+        elif _is_literal(value):
+            lines.append(f"{name} = {value!r}")
+        elif type(value) is type(Path()):
+            modules.add("pathlib")
+            lines.append(f"{name} = _pathlib.Path({str(value)!r})")
+        else:
+            from lakeshore.functions.pickler import dumps  # loads cloudpickle
+
+            file = folder / f"{name}.pickle"
+            file.write_bytes(dumps(value))
+            modules.add("pickle")
+            lines.append(f"{name} = _pickle.load(open({str(file)!r}, 'rb'))  # {type(value).__name__}")
+    imports = [f"import {module} as _{module}" for module in sorted(modules)]  # avoid name clashes
+    return "\n".join(["# Parameters", *imports, *lines])
+
+
+def _plain(value: Any) -> Any:
+    """Convert a NumPy scalar to a Python scalar. Return any other value unchanged."""
+    is_time = getattr(getattr(value, "dtype", None), "kind", "") in ("m", "M")  # its item may be an int
+    is_number = getattr(value, "shape", None) == () and hasattr(value, "item") and not is_time
+    return value.item() if is_number else value
+
+
+def _is_literal(value: object) -> bool:
+    try:
+        return bool(ast.literal_eval(repr(value)) == value)
+    except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
+        return False
+
+
+def _translated(notebook: Any, parameters: Mapping[str, Any]) -> str:
+    language = language_of(notebook)
+    try:
+        from papermill.exceptions import PapermillException
+        from papermill.translators import papermill_translators
+    except ModuleNotFoundError:
+        raise ModuleNotFoundError(
+            f"passing parameters to a notebook in {language} requires papermill on the worker. Install it "
+            "there: pip install papermill"
+        ) from None
+    kernel = notebook.metadata.get("kernelspec", {}).get("name")
+    for spelling in (language, language.lower(), language.upper()):  # papermill has "julia" and "R"
+        with contextlib.suppress(PapermillException):
+            translator = papermill_translators.find_translator(kernel, spelling)
+            return str(translator.codify(_as_json(parameters))).rstrip()
+    raise ValueError(
+        f"papermill cannot pass parameters to a notebook written in {language}. Submit the notebook without "
+        "parameters."
+    )
+
+
+def _as_json(value: Any) -> Any:
+    """Convert nested tuples, sets and arrays to lists, since papermill would write them as strings."""
+    if isinstance(value, Mapping):
+        return {key: _as_json(item) for key, item in value.items()}
+    if isinstance(value, (list, tuple, set, frozenset, range)) or getattr(value, "ndim", False):
+        return [_as_json(item) for item in (value.tolist() if hasattr(value, "tolist") else value)]
+    return _plain(value)
+
+
+def find_kernel(notebook: Any, note: Callable[[str], None]) -> KernelSpec:
+    """Return the notebook's kernel. If it is not installed, a Python notebook uses this interpreter.
+
+    In that case, `note` is called with a message that names both kernels.
+
+    Raises
+    ------
+    Reported
+        If no kernel is available for the notebook's language.
+    """
+    name = notebook.metadata.get("kernelspec", {}).get("name", "")
+    kernels = KernelSpecManager()
+    with contextlib.suppress(NoSuchKernel):
+        return kernels.get_kernel_spec(name)
+    if is_python(notebook):
+        if name:
+            note(
+                f"the worker has no kernel {name!r}, so the notebook runs with the worker's Python, "
+                f"{sys.executable}"
+            )
+        argv = [sys.executable, "-m", "ipykernel_launcher", "-f", "{connection_file}"]
+        return KernelSpec(argv=argv, language="python", display_name="Python 3")
+    raise Reported(
+        "NoSuchKernel",
+        f"the worker has no kernel named {name!r}, which this {language_of(notebook)} notebook requires. "
+        f"Install that kernel on the worker. Available kernels: {', '.join(kernels.find_kernel_specs())}",
+    )
+
+
+class Kernel(AsyncKernelManager):  # type: ignore[misc]
+    """A kernel manager whose kernel's process group is killed when this process exits.
+
+    Parameters
+    ----------
+    spec : KernelSpec
+        What `find_kernel` returned.
+    folder : Path
+        An empty directory for its sockets that only this user can access.
+    """
+
+    def __init__(self, spec: KernelSpec, folder: Path) -> None:
+        super().__init__(connection_file=str(folder / "kernel.json"))
+        self._spec = spec
+        # Prefer Unix sockets, since another process may take a free TCP port first. Other kernels, and
+        # commands that start one in a container or on another machine, may only support TCP.
+        sockets = str(folder / "kernel")
+        is_direct = self.ipykernel and Path(spec.argv[0]).name.startswith(("python", "pypy"))
+        if is_direct and len(os.fsencode(sockets)) <= _LONGEST_SOCKET:
+            self.transport, self.ip = "ipc", sockets
+
+    @property
+    def ipykernel(self) -> bool:
+        """Whether the command starts ipykernel. The base class checks the kernel's name, which is not set."""
+        return not {"ipykernel", "ipykernel_launcher"}.isdisjoint(self._spec.argv)
+
+    @property
+    def kernel_spec(self) -> KernelSpec:
+        """The kernel's command."""
+        return self._spec
+
+    def format_kernel_cmd(self, extra_arguments: list[str] | None = None) -> list[str]:
+        """Return the command that starts the kernel."""
+        quiet = ["--IPKernelApp.log_level=50"] if self.ipykernel else []
+        command = super().format_kernel_cmd([*(extra_arguments or ()), *quiet])
+        return ["/bin/sh", "-c", _GUARDED, "sh", *command]
+
+    @contextlib.contextmanager
+    def ending(self, client: Any) -> Iterator[int]:
+        """Yield the file descriptor for the kernel's stdin, and shut the kernel down after the block.
+
+        A cancelled job may lose its event loop, and receives the cancellation more than once. So nothing is
+        awaited here, and a thread waits for the kernel to exit.
+        """
+        stdin, life = os.pipe()
+        is_stopped, ended = False, threading.Event()
+        try:
+            yield stdin
+        except BaseException as error:
+            is_stopped = not isinstance(error, Exception)
+            raise
+        finally:
+            os.close(stdin)
+            waiting = threading.Thread(target=self._end, args=(client, life, is_stopped, ended), daemon=True)
+            try:
+                if is_stopped and self._process is not None:
+                    with contextlib.suppress(ProcessLookupError):
+                        os.killpg(self._process.pid, signal.SIGINT)
+                if client.kc is not None:
+                    client.kc.shutdown()
+            finally:
+                waiting.start()
+                while not ended.is_set():
+                    with contextlib.suppress(JobCancelled):
+                        ended.wait()
+            if client.kc is not None:
+                client.kc.stop_channels()
+            self.context.destroy(linger=0)
+
+    @property
+    def _process(self) -> subprocess.Popen[bytes] | None:
+        return getattr(self.provisioner, "process", None)
+
+    def _end(self, client: Any, life: int, is_stopped: bool, ended: threading.Event) -> None:
+        process = self._process
+        try:
+            if is_stopped:
+                client.save()
+            if process is not None:
+                process.wait(STOP_SECONDS if is_stopped else EXIT_SECONDS)
+        except (DispatchError, subprocess.TimeoutExpired):
+            pass  # another worker may have claimed the job by now
+        finally:
+            os.close(life)  # which kills what is left of its process group
+            if process is not None:
+                process.wait()
+            ended.set()

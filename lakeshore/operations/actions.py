@@ -13,9 +13,8 @@ from typing import Any, Final, NamedTuple
 from lakeshore.base.text import nearest
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
 from lakeshore.ids import new_id
-from lakeshore.operations.find import rows_of
+from lakeshore.operations.find import is_generated, rows_of
 from lakeshore.operations.ownership import own_jobs
-from lakeshore.operations.senders import is_generated
 from lakeshore.operations.status import origin_of
 from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities, existing_row

@@ -11,8 +11,8 @@ from typing import Any, Final, Literal, NamedTuple
 from lakeshore.base.credentials import redacted_lines
 from lakeshore.base.text import some, visible
 from lakeshore.operations import records
-from lakeshore.operations.packages import versions_of
-from lakeshore.operations.project_files import ALSO_OF_DATA
+from lakeshore.operations.records import ALSO_OF_DATA
+from lakeshore.operations.summary import versions_of
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.wire.origin import Origin

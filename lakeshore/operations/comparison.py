@@ -12,12 +12,11 @@ from lakeshore.base.text import one_line
 from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import cell_text, column_texts
 from lakeshore.metrics.names import Goal
-from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.continuations import continuation_notes
-from lakeshore.operations.effects import settings_text
-from lakeshore.operations.ranked_effects import Effects
+from lakeshore.operations.ranked_effects import Effects, settings_text
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
+from lakeshore.operations.scores import Extremes
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import State
 

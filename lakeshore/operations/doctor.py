@@ -15,14 +15,12 @@ from lakeshore.base.text import duration, plural, size, some
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
 from lakeshore.operations.mismatch import described_workers, mismatch
-from lakeshore.operations.own_workers import absence_of
-from lakeshore.operations.served_queues import advice_for_member
 from lakeshore.operations.status import limits_of
-from lakeshore.operations.takers import Takers
-from lakeshore.operations.why import Render, Suggestion, why
+from lakeshore.operations.takers import Takers, advice_for_member
+from lakeshore.operations.why import Render, Suggestion, absence_of, why
 from lakeshore.planes import lasting_python
 from lakeshore.planes.base import BasePlane, capabilities
-from lakeshore.planes.content import cache
+from lakeshore.planes.content.folder import cache_capacity, cached_files
 from lakeshore.planes.contract import Plane, check_name
 from lakeshore.planes.file_checks import check_on_server
 from lakeshore.planes.health import Finding
@@ -143,10 +141,10 @@ def _cache(plane: BasePlane) -> Iterator[Finding]:
         )
         return
     root = folder.path.parent
-    total = sum(file.size_bytes for file in cache.cached_files(root))
+    total = sum(file.size_bytes for file in cached_files(root))
     if not total or folder.cache_bytes is None:
         return
-    most = cache.capacity(root, folder.cache_bytes, total)
+    most = cache_capacity(root, folder.cache_bytes, total)
     found = f"{size(total)} of {size(most)} used in {root}"
     if most < folder.cache_bytes:
         found += ", limited by the free space on that disk"

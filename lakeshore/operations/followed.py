@@ -15,11 +15,11 @@ from lakeshore.errors import UnknownInvocation
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Progress
 from lakeshore.metrics.usage import Usage
-from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.comparison import ROWS, Arrangement, Comparison, compare
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.outputs import Outputs, outputs_in
 from lakeshore.operations.runs import Runs, runs_of_cell
+from lakeshore.operations.scores import ExtremesReader
 from lakeshore.operations.status import changed_rows
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.sweep import Sweep, SweepJob

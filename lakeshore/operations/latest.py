@@ -7,10 +7,9 @@ from itertools import islice
 from pathlib import PureWindowsPath
 from typing import Final
 
-from lakeshore.operations.find import MAX_ROWS, rows_of, stored_members
+from lakeshore.operations.find import MAX_ROWS, Sender, own_among, rows_of, senders_of, stored_members
 from lakeshore.operations.members import Members
 from lakeshore.operations.ownership import own_jobs
-from lakeshore.operations.senders import Sender, own_among, senders_of
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.paths import has_files_of

@@ -22,7 +22,7 @@ from lakeshore.charts.numbers import cell_text
 from lakeshore.charts.plot import has_curve
 from lakeshore.metrics.names import Goal, goal, is_counter, key_among, ranked
 from lakeshore.metrics.numbers import as_float, is_finite, is_number
-from lakeshore.operations.best_values import Extremes
+from lakeshore.operations.scores import Extremes
 from lakeshore.operations.sweep import SweepJob, metric_keys
 from lakeshore.states import State
 

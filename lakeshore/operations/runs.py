@@ -9,10 +9,9 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from lakeshore.base.text import one_line
-from lakeshore.operations.find import rows_of
+from lakeshore.operations.find import Sender, own_among, rows_of, senders_of
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.ownership import of_owner, selected_owner
-from lakeshore.operations.senders import Sender, own_among, senders_of
 from lakeshore.planes.contract import Plane
 
 RUNS: Final = 10

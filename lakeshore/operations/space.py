@@ -5,24 +5,25 @@ from __future__ import annotations
 import contextlib
 import sys
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
 from lakeshore.base import hooks
 from lakeshore.base.install import install_command
-from lakeshore.base.text import one_line, plural, size
-from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
+from lakeshore.base.text import one_line, plural, size, some
+from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, UnknownInvocation
 from lakeshore.job_files import kept
 from lakeshore.operations import records
 from lakeshore.operations.find import rows_of
+from lakeshore.operations.ownership import own_jobs
 from lakeshore.operations.summary import call_of, listed_envelope
-from lakeshore.operations.unfetched_jobs import sparing, unfetched_jobs
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Plane, ids_of
+from lakeshore.planes.contract import JobRow, Plane, ids_of
 from lakeshore.planes.host_files import AgentFiles
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.space import KEEP_TAG, Removal, Space
 from lakeshore.planes.store_names import store_of
+from lakeshore.planes.unfetched import UNFETCHED_TAG
 from lakeshore.states import TERMINAL
 
 N_LARGEST: Final = 5
@@ -167,3 +168,53 @@ def _check_none_is_kept(plane: Plane) -> None:
             f"nothing was pruned, because this control plane is too old to spare the jobs that have the tag "
             f"{KEEP_TAG}, such as {kept[0]['id']}. Upgrade its server: {install_command(upgrade=True)}"
         )
+
+
+def unfetched_jobs(plane: Plane, older_than: float, states: Collection[str] | None) -> list[JobRow]:
+    """Return the jobs of the selected owner that only the tag `UNFETCHED_TAG` saves from a prune."""
+    before = time.time() - older_than
+    try:
+        rows = list(rows_of(plane, tags=[UNFETCHED_TAG], limit=sys.maxsize, **own_jobs(plane)))
+    except NotSupported:  # the plane has no tags
+        return []
+    ended = [row for row in rows if row["state"] in (states or TERMINAL) and KEEP_TAG not in row["tags"]]
+    return [row for row in ended if (row["finished_at"] or before) <= before]
+
+
+def kept_text(rows: list[JobRow], *, command: str = "lakeshore") -> str:
+    """Say which jobs stay, why, and how to free their space."""
+    jobs = [f"{row['id']} of {row['owner']}" if row.get("owner") else row["id"] for row in rows]
+    return (
+        f"keeping {len(rows):,} {plural(len(rows), 'job')} with files that a project only has placeholders "
+        f"for: {some(jobs)}. Such a job can be pruned once its owner has fetched the files or deleted the "
+        f"placeholders. To give up the files, run: {command} tag JOB --remove {UNFETCHED_TAG}"
+    )
+
+
+@contextlib.contextmanager
+def sparing(plane: Plane, rows: list[JobRow]) -> Iterator[None]:
+    """Protect jobs during the block if the plane is a server that only knows the tag `KEEP_TAG`."""
+    own = capabilities(plane)
+    ids = [row["id"] for row in rows]
+    if not ids or own.remote is None or _is_spared(plane, ids[0]):
+        yield
+        return
+    tagged = []
+    try:
+        for id in ids:
+            own.tag(id, add=[KEEP_TAG])
+            tagged.append(id)
+        yield
+    finally:
+        for id in tagged:
+            with contextlib.suppress(DispatchError):  # the job then merely stays
+                own.tag(id, remove=[KEEP_TAG])
+
+
+def _is_spared(plane: Plane, id: str) -> bool:
+    try:
+        return not capabilities(plane).delete([id], dry_run=True).n_jobs
+    except PlaneUnavailable:
+        raise
+    except DispatchError:  # a worker's token may prune, but it may neither ask this nor change tags
+        return True

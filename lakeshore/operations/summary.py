@@ -19,7 +19,6 @@ from lakeshore.metrics.reports import Reported
 from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.ownership import typed_key
-from lakeshore.operations.packages import packages_text
 from lakeshore.operations.records import record_text
 from lakeshore.operations.saving import CELL_TAG, Saving, saving_of
 from lakeshore.operations.status import limits_of, limits_text, needs_of, open_needs
@@ -28,6 +27,7 @@ from lakeshore.planes.contract import Need, Plane
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits
 from lakeshore.planes.renaming import given_name, is_name_tag
+from lakeshore.planes.requirements import PYTHON, Requirements
 from lakeshore.planes.workers import absence, problem_of
 from lakeshore.states import State
 from lakeshore.wire import resumable
@@ -70,6 +70,8 @@ _LABELS: Final = {"losses": "lost workers"}
 """The labels in ``show`` that differ from the field's name."""
 CODE_FIELDS: Final = ("source", "function source", "traceback")
 """The fields of ``show`` that span several lines."""
+_MOST_PACKAGES: Final = 30
+_LONGEST_ENTRY: Final = 60
 
 
 # Jobs
@@ -482,3 +484,21 @@ def schedule_cells(schedule: Schedule, row: Mapping[str, Any]) -> dict[str, str]
 def next_run(row: Mapping[str, Any]) -> str:
     """Return the next run time of a `schedule_row`, in the schedule's time zone, or ``paused``."""
     return "paused" if row["paused"] else f"{timestamp(row['next_at'], tz=row['tz'])} ({age(row['next_at'])})"
+
+
+def versions_of(fn: Mapping[str, Any], record: object = None) -> dict[str, str]:
+    """Return the submitter's versions of Python and of the packages in an envelope's `fn` and `record`."""
+    needed = Requirements.of(fn)
+    versions = {PYTHON: needed.python} | {each.name: each.version for each in needed.packages}
+    match record:
+        case {"packages": dict(more)}:
+            versions |= {str(name): str(version) for name, version in more.items()}
+    return {name: version for name, version in versions.items() if name and version}
+
+
+def packages_text(fn: Mapping[str, Any], record: object = None) -> str:
+    """Return `versions_of` as ``Python 3.12.4, numpy 2.1.0``, or "" if none is stored."""
+    entries = [one_line(" ".join(each), _LONGEST_ENTRY) for each in versions_of(fn, record).items()]
+    if len(entries) > _MOST_PACKAGES:
+        entries[_MOST_PACKAGES:] = [f"and {len(entries) - _MOST_PACKAGES} more"]
+    return ", ".join(entries)

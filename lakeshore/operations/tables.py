@@ -13,10 +13,10 @@ from lakeshore.base.warning import warn_user
 from lakeshore.charts.columns import differing, unused_name
 from lakeshore.errors import NotSupported, job_not_found
 from lakeshore.metrics.numbers import EXACT_POINTS, Metric
-from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.full_ids import full_ids
 from lakeshore.operations.metrics import JobMetrics
 from lakeshore.operations.ranking import RANKS, Ranking
+from lakeshore.operations.scores import ExtremesReader
 from lakeshore.operations.sweep import Sweep, SweepJob, metric_keys
 from lakeshore.planes.contract import Plane
 

@@ -7,13 +7,15 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from lakeshore.base.text import some
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.hosted import Destination
+from lakeshore.planes.owners import may_change, user_of
 from lakeshore.planes.personal import member_of, own_worker_advice, owner_of_worker
 from lakeshore.planes.requirements import worker_advice
-from lakeshore.planes.workers import DescribedWorker
+from lakeshore.planes.workers import DescribedWorker, is_gone
 
 
 class Takers(NamedTuple):
@@ -62,3 +64,16 @@ def _shared_destination(worker: DescribedWorker, queue: str) -> Destination:
     start = own_worker_advice(queue, has_gpus=bool(worker.inventory.gpus))
     advice = f"To use your own Python and packages, {there}{start}"
     return Destination(f"the shared worker {worker.worker_id}", worker.inventory, lambda _: advice)
+
+
+def advice_for_member(plane: Plane, queue: str) -> str | None:
+    """Return a sentence that names the other queues with workers, or None if the caller is no member."""
+    if may_change(plane, None):
+        return None
+    usable = (worker for worker in plane.workers() if owner_of_worker(worker) in (None, user_of(plane)))
+    served = {worker["queue"] for worker in usable if not is_gone(worker)} - {queue}
+    start = own_worker_advice(queue)
+    if not served:
+        return start[0].upper() + start[1:]
+    names = some([repr(name) for name in sorted(served)], 8)
+    return f"Submit to a queue that has workers ({names}), or {start}"

@@ -5,6 +5,7 @@ A suggestion is data. Each front end renders it in its own syntax, with `Why.ren
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import shlex
@@ -16,33 +17,39 @@ from typing import Any, Final, Literal
 
 from lakeshore import settings
 from lakeshore.base.short_ids import shorten_ids
-from lakeshore.base.text import duration, first_line, one_line, plural
-from lakeshore.operations import own_workers
+from lakeshore.base.text import duration, first_line, one_line, plural, some
+from lakeshore.errors import NotSupported, UnknownInvocation
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.gpus import gpu_wait
 from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
-from lakeshore.operations.mismatch import job_mismatch
-from lakeshore.operations.old_workers import needed_upgrade
-from lakeshore.operations.position import IN_LINE, Position, ahead_text
+from lakeshore.operations.mismatch import described_workers, job_mismatch
 from lakeshore.operations.saving import saving_of
-from lakeshore.operations.served_queues import advice_for_member
-from lakeshore.operations.status import open_needs, origin_of, queue_limits
+from lakeshore.operations.status import is_present, open_needs, origin_of, queue_limits
 from lakeshore.operations.summary import is_resumable_call, listed_envelope, run_time
-from lakeshore.operations.takers import Takers
+from lakeshore.operations.takers import Takers, advice_for_member
 from lakeshore.planes.base import capabilities, existing_row
-from lakeshore.planes.contract import JobRow, Plane
+from lakeshore.planes.contract import JobRow, Plane, WorkerRow
 from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits, name_in
+from lakeshore.planes.own_jobs import Ties
 from lakeshore.planes.owners import may_change, reason_to_wait, user_of
+from lakeshore.planes.personal import member_of, own_worker_advice
 from lakeshore.planes.workers import PRESENT_SECONDS, absence, has_died, is_gone
 from lakeshore.states import State
+from lakeshore.wire.envelope import version_in
 from lakeshore.wire.origin import Origin
+from lakeshore.wire.versions import UPGRADE, WIRE_VERSION, newest_read_by, release_name
 
 _MOST_NAMED: Final = 3
 """How many of the jobs that occupy the workers are named."""
+IN_LINE: Final = ("turn", "gpu", "limit", "rate", "paused", "no_worker", "own_workers", "allocation")
+"""The causes of `Why` for which a job's position tells the user something."""
+_PAUSE_FACTOR: Final = 50
+"""A count is reused for this many times as long as it took, so that a long queue is counted less often."""
+_LONGEST_PAUSE: Final = 15.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +204,7 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
         takers = Takers.of(plane, row["queue"], row.get("owner"))
         reason = next(_of_queued(plane, row, takers))
         if takers.has_own and reason.cause in ("turn", "gpu"):
-            return replace(reason, text=f"{reason.text}. {own_workers.reservation(takers)}")
+            return replace(reason, text=f"{reason.text}. {reservation_of(takers)}")
         if reason.cause in ("paused", "limit", "rate") and not may_change(plane, None):
             return Why(reason.cause, f"{reason.text}, which only an admin can change")
         return reason
@@ -218,7 +225,7 @@ def why(plane: Plane, row: Mapping[str, Any]) -> Why:
         else:
             text += "gone"
         takers = Takers.of(plane, row["queue"], row.get("owner"))
-        if tie := own_workers.absence_of(plane, row, takers):
+        if tie := absence_of(plane, row, takers):
             return Why("lost", f"{text}, and {tie}")
         if _is_served(plane, row, takers) or host_of(plane).worker_note(row["queue"]) is not None:
             return Why("lost", f"{text}. Another worker will run the job again")
@@ -327,7 +334,7 @@ def _of_queued(plane: Plane, row: Mapping[str, Any], takers: Takers) -> Iterator
         yield Why("later", f"the job is waiting for its start time: it is due in {wait}")
     if (problem := _without_worker(plane, queue, takers)) is not None:
         yield problem
-    if tie := own_workers.absence_of(plane, row, takers):
+    if tie := absence_of(plane, row, takers):
         yield Why("own_workers", tie)
     note = host_of(plane).worker_note(queue)
     if note is not None and note.is_stuck:
@@ -353,7 +360,7 @@ def _of_queued(plane: Plane, row: Mapping[str, Any], takers: Takers) -> Iterator
         if held:
             text += f". That worker is running {_running_text(plane, held)}"
         yield Why("turn", text, running=_ids(held))
-    rivals = own_workers.occupying(plane, queue, running, takers)
+    rivals = occupying_jobs(plane, queue, running, takers)
     occupying, gpus = _occupying(plane, row, rivals), gpu_wait(plane, row)
     if occupying:
         workers = "the worker is" if len(occupying) == 1 else "the workers are"
@@ -469,3 +476,107 @@ def _is_served(plane: Plane, row: Mapping[str, Any], takers: Takers) -> bool:
     """Return whether any worker of the job's queue would accept the job."""
     serving = filter(takers.include, _serving(plane, row["queue"]))
     return any(capabilities(plane).would_take(id, row["id"]) for id in serving)
+
+
+def ahead_text(ahead: int) -> str:
+    """Return the sentence for a number of jobs that are ahead."""
+    jobs = {0: "no job is", 1: "1 job is"}.get(ahead, f"{ahead:,} jobs are")
+    return f"{jobs} ahead in the queue"
+
+
+class Position:
+    """Counts the jobs that are ahead of a waiting job, for a caller that asks repeatedly."""
+
+    def __init__(self, plane: Plane) -> None:
+        # The plane lacks this method if lakeshore was upgraded while this process was running.
+        self._count = getattr(capabilities(plane), "jobs_ahead", None)
+        self._ahead: int | None = None
+        self._valid_until = -math.inf
+
+    def ahead_of(self, id: str) -> int | None:
+        """Return a recent count, or None if the plane cannot tell. A sweep passes its next job."""
+        began = time.monotonic()
+        if self._count is None or began < self._valid_until:
+            return self._ahead
+        try:
+            self._ahead = self._count(id)
+        except NotSupported:
+            self._count = self._ahead = None
+        except UnknownInvocation:  # the job has just been deleted
+            self._ahead = None
+        now = time.monotonic()
+        self._valid_until = now + min(_PAUSE_FACTOR * (now - began), _LONGEST_PAUSE)
+        return self._ahead
+
+
+def needed_upgrade(plane: Plane, row: Mapping[str, Any], takers: Takers, *, is_quick: bool) -> str | None:
+    """Return the workers to upgrade as a sentence, or None if they are not what delays a queued job.
+
+    With `is_quick`, assume that the job is not newer than this process, which usually spares reading it.
+    """
+    workers = [
+        worker
+        for worker in plane.workers(row["queue"])
+        if is_present(worker, time.time()) and takers.include(worker["worker_id"])
+    ]
+    if not workers or (is_quick and all(_newest(worker) >= WIRE_VERSION for worker in workers)):
+        return None
+    needed = version_in(plane.envelope(row["id"]) or b"")
+    workers = [worker for worker in workers if capabilities(plane).would_take(worker["worker_id"], row["id"])]
+    old = [worker for worker in workers if _newest(worker) < needed]
+    # A worker of 0.6 or earlier that opens the store itself claims the job, and returns it with a delay.
+    is_returned = (row["error"] or "").startswith("UnpackError:") and (row["not_before"] or 0.0) > time.time()
+    if not old or (len(old) < len(workers) and not is_returned):
+        return None
+    names = [
+        f"{each['worker_id']} ({one_line(each['version'], 40) or 'dreamlake-lakeshore'})" for each in old
+    ]
+    release = "lakeshore" if needed == 2 else f"lakeshore {release_name(needed)} or later"
+    counted = plural(len(old), "worker")
+    fix = f"To run it, upgrade lakeshore there with `{UPGRADE}`, and restart the {counted}"
+    if len(old) < len(workers):
+        fix = f"Another worker can run it, so stop the older {counted} or upgrade with `{UPGRADE}`"
+    return f"the job needs a worker of {release}, so it is left by {counted} {some(names)}. {fix}"
+
+
+def _newest(worker: WorkerRow) -> int:
+    return newest_read_by(worker["version"])
+
+
+def reservation_of(takers: Takers) -> str:
+    """Return the sentence that says why shared workers do not take the job of an owner who has workers."""
+    return f"Shared workers leave the job to the workers that {one_line(takers.owner or '', 64)} has started"
+
+
+def absence_of(plane: Plane, row: Mapping[str, Any], takers: Takers) -> str | None:
+    """Return a clause if a job waits for workers of its owner that are gone, and otherwise None."""
+    if takers.has_own or takers.owner not in takers.owners.values():
+        return None
+    ties = Ties.in_envelope(plane.envelope(row["id"]))
+    shared = [each for each in described_workers(plane, row["queue"]) if takers.include(each.worker_id)]
+    reasons = [ties.against(worker.inventory) for worker in shared] or [ties.reason]
+    if not all(reasons):
+        return None
+    text = (
+        f"the job is waiting for the workers of {one_line(takers.owner or '', 64)}, which are not running. "
+        f"Shared workers do not take the job, because {reasons[0]}"
+    )
+    if takers.owner != member_of(plane):
+        return text
+    return f"{text}. Cancel the job and submit it again, or {own_worker_advice(row['queue'])}"
+
+
+def occupying_jobs(plane: Plane, queue: str, running: Sequence[JobRow], takers: Takers) -> list[JobRow]:
+    """Return the running jobs that are on one of the `takers`, or on a GPU that one of them uses too."""
+    if not takers.owners:
+        return list(running)
+    gpus = {
+        worker.worker_id: {(worker.host, report.id) for report in worker.inventory.gpu_reports}
+        for worker in described_workers(plane, queue)
+    }
+    wanted = {gpu for worker_id, used in gpus.items() if takers.include(worker_id) for gpu in used}
+
+    def is_in_the_way(worker_id: str) -> bool:
+        return takers.include(worker_id) or not wanted.isdisjoint(gpus.get(worker_id, ()))
+
+    return [row for row in running if is_in_the_way(row["worker_id"] or "")]

@@ -11,9 +11,8 @@ from lakeshore import settings
 from lakeshore.base.text import some
 from lakeshore.keys import KeyNotFound
 from lakeshore.outputs import ending
-from lakeshore.outputs.attempts import Attempt, Place
 from lakeshore.outputs.entries import Entry, covering, scan
-from lakeshore.outputs.layout import Ledger, name_of
+from lakeshore.outputs.layout import Attempt, Ledger, Place, name_of
 from lakeshore.outputs.records import Record
 
 _log = logging.getLogger("lakeshore.files")

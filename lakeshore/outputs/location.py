@@ -3,6 +3,10 @@
 It is in LAKESHORE_HOME if possible, because a program that lists the root should find only its own files. It
 is in the root if that is on another disk, since homes are small, or is another user's, since all workers of a
 root must use the same state. For the same reason, a directory `IN_ROOT` that exists is always used.
+
+The root of a connected host, which SLURM nodes share although their file locks may be local.
+
+This uses the lock and the files of `lakeshore.shipping.cluster_sharing`, in a directory of the ledger.
 """
 
 from __future__ import annotations
@@ -10,12 +14,14 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
 from lakeshore.base import posix
 from lakeshore.outputs.records import read_record
+from lakeshore.shipping.cluster_sharing import STATE, Neighbours, Use, forget_ended
 
 IN_ROOT: Final = ".lakeshore-outputs"
 _IN_HOME: Final = "lakeshore-outputs"
@@ -97,3 +103,32 @@ def _existing(path: Path) -> Path:
 def hashed(text: str) -> str:
     """Return a file name that stands for any text."""
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:20]
+
+
+def prepare(root: Path) -> None:
+    """Make all workers of an agent use one ledger, whatever their homes are."""
+    with contextlib.suppress(OSError):  # an agent must start on a full disk
+        (root / IN_ROOT / STATE).mkdir(parents=True, exist_ok=True)
+
+
+def forget_ended_writers(root: Path, active: Collection[str]) -> None:
+    """Let jobs take the keys of all allocations but the `active` ones."""
+    forget_ended(root / IN_ROOT, active)
+
+
+@contextlib.contextmanager
+def excluding_others(ledger: Path) -> Iterator[None]:
+    """Exclude the other allocations from a ledger, and tell them that this one exists."""
+    allocation = settings.allocation()
+    if allocation is None or not (ledger / STATE).exists():
+        yield
+        return
+    neighbours = Neighbours(ledger / STATE, allocation)
+    with neighbours.locked():
+        neighbours.publish({allocation: Use(folder="", paths=[])})
+        yield
+
+
+def is_other_and_active(ledger: Path, allocation: str) -> bool:
+    """Return whether an allocation has not ended, and is not the one of this process."""
+    return bool(allocation) and allocation in Neighbours(ledger / STATE, settings.allocation() or "").uses()

@@ -14,11 +14,10 @@ from typing import BinaryIO, Final
 from lakeshore.base import copying
 from lakeshore.base.text import some
 from lakeshore.errors import DispatchError
-from lakeshore.outputs import displaced, ending, links, locks, publishing
-from lakeshore.outputs.appends import Appends
-from lakeshore.outputs.attempts import Attempt, Place
+from lakeshore.outputs import ending, layout
+from lakeshore.outputs.ending import Appends
 from lakeshore.outputs.entries import Entry, covering, scan
-from lakeshore.outputs.layout import Ledger, listed, name_of
+from lakeshore.outputs.layout import Attempt, Ledger, Place, listed, name_of
 from lakeshore.outputs.records import Author, Record
 from lakeshore.tracking.accesses import unobserved
 
@@ -212,7 +211,7 @@ class Writer:
             return Place(key, True, found, is_confirmed, of_user=ledger.versions.of_user(left.values()))
         ledger.versions.keep(ledger.root, foreign)
         if is_displaced:
-            displaced.set_aside(ledger, job, left.values())
+            ending.set_aside(ledger, job, left.values())
             ledger.restore(job, left.values(), ledger.root)
         found = [entry.id for entry in (*foreign, *left.values()) if not entry.is_made]
         return Place(
@@ -257,7 +256,7 @@ class Writer:
         with self._locked() as attempt:
             own = self._ledger.base_of(self._author.job, is_own=True)
             for key in keys:
-                links.mend(self._ledger.root, own, attempt, key)
+                ending.mend(self._ledger.root, own, attempt, key)
                 place = attempt.places[key]
                 if attempt.found and not place.is_confirmed:
                     attempt.add(place._replace(is_confirmed=True))
@@ -283,7 +282,7 @@ class Writer:
             return set()
         with alive, self._ledger.locked():
             ending.end_dead_attempts(self._ledger)
-            locks.release(alive)
+            layout.release(alive)
             if attempt not in self._ledger.attempts():  # a later attempt has taken over
                 return set()
             if not has_succeeded and attempt.is_alive():
@@ -329,8 +328,8 @@ def before_reading(root: Path, key: str) -> Path:
         if listed(ledger.pending):
             with ledger.locked():
                 ending.end_dead_attempts(ledger)
-                publishing.publish_pending(ledger)
-                return publishing.path_to_read(ledger, key)
+                ending.publish_pending(ledger)
+                return ending.path_to_read(ledger, key)
     return root / key
 
 

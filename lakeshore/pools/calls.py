@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import operator
+import os
+import sys
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
 from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.locks import Lock
+from lakeshore.cells.settings import environment
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.source import label_of
 from lakeshore.functions.thunk import Thunk
@@ -15,6 +21,11 @@ from lakeshore.planes.contract import Plane
 from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.pools import mapped
 from lakeshore.wire import Envelope
+
+_lock = Lock()
+_jobs: set[object] = set()
+_undo = contextlib.ExitStack()
+"""The limits apply to the whole process, so they are removed only when the last of `_jobs` finishes."""
 
 
 class PooledCall(Thunk):
@@ -83,3 +94,27 @@ def pooled(call: Thunk, pool: str, *, is_plain_function: bool = False, is_simple
         whole = _WithMaps(fn.fn if isinstance(fn, BodyWrapper) else fn, *args, **kwargs)
         return PooledCall(pool, whole, options=options.updated(name=options.name or label_of(fn)))
     return PooledCall(pool, fn, args, kwargs, options)
+
+
+@contextlib.contextmanager
+def limited(threads: int, variables: Iterable[str]) -> Iterator[None]:
+    """Limit the threads of loaded libraries, and set the environment `variables` for those loaded later."""
+    job = object()
+    try:
+        with _lock:
+            _jobs.add(job)
+            _undo.callback(environment.apply, {name: os.environ.get(name) for name in variables})
+            environment.apply(dict.fromkeys(variables, str(threads)))
+            try:
+                from threadpoolctl import threadpool_limits  # type: ignore[import-untyped]
+            except ImportError:
+                note = "inner_max_num_threads needs threadpoolctl to limit libraries that are already loaded"
+                print(f"lakeshore: {note}. Install threadpoolctl on this worker.", file=sys.stderr)  # noqa: T201 - output for the user
+            else:
+                _undo.enter_context(threadpool_limits(threads))
+        yield
+    finally:
+        with _lock:
+            _jobs.discard(job)
+            if not _jobs:
+                _undo.close()

@@ -6,8 +6,7 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from lakeshore.cell_jobs.reuse.studies import Instructions, TaskRecord, this_process
-from lakeshore.cell_jobs.reuse.study_identity import variables_named
+from lakeshore.cell_jobs.reuse.studies import Instructions, TaskRecord, this_process, variables_named
 from lakeshore.context import active_context, current
 from lakeshore.shipping.job_imports import importing
 from lakeshore.tracking import accesses

@@ -204,7 +204,7 @@ def _path_of(plane: Plane, id: str, key: str, full: str) -> Path:
     if path := kept.find(id, full):
         return path
     if stored.area is not None:
-        from lakeshore.shipping.own_folders.fetching import kept_version  # only the cells of a sweep need it
+        from lakeshore.shipping.own_folders.loading import kept_version  # only the cells of a sweep need it
 
         if path := kept_version(stored.area, id, full):
             return path

@@ -20,8 +20,7 @@ from lakeshore.planes.store.jobs import Store
 from lakeshore.server import content, files, holders, producer, sharing, worker
 from lakeshore.server.context import ADMINS, Call, ServerContext
 from lakeshore.server.http import PROTOCOL, Refusal, in_json, refused
-from lakeshore.server.metrics import MEDIA, PATIENCE, Metrics
-from lakeshore.server.middleware import Middleware
+from lakeshore.server.middleware import MEDIA, PATIENCE, Metrics, Middleware
 from lakeshore.server.openapi import TEXT, ApiRoute, Operation, document
 from lakeshore.server.options import Options
 from lakeshore.server.page.routes import Page

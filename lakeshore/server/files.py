@@ -57,12 +57,10 @@ from lakeshore.server.blobs import (
 )
 from lakeshore.server.context import PRODUCERS, Call, Routes, ServerContext, serves
 from lakeshore.server.fields import Field, Fields, choice, flag, invocation_id, text, whole
-from lakeshore.server.file_backups import restore_files, restored_blobs
-from lakeshore.server.file_notes import FileNotes
+from lakeshore.server.file_backups import FileNotes, restore_files, restored_blobs, take_place
 from lakeshore.server.http import JSON, PROTOCOL, Refusal, in_json
 from lakeshore.server.namespaces import SystemStore
 from lakeshore.server.openapi import ANY_MAP, BYTES, ERRORS, ApiRoute, Operation, error_response
-from lakeshore.server.storage_place import take_place
 from lakeshore.shipping.git_trees.git import clean_url
 from lakeshore.states import State
 

@@ -37,15 +37,14 @@ from lakeshore.planes.contract import (
     check_writer,
     invocation_of,
 )
-from lakeshore.planes.store import checkpoints, personal_workers
-from lakeshore.planes.store.affinity import Affinity
+from lakeshore.planes.store import division, journals
+from lakeshore.planes.store.choice import Affinity, JobVersions
+from lakeshore.planes.store.division import PersonalWorkers
 from lakeshore.planes.store.engine import CLOSED, RESERVED, Row, Transaction
 from lakeshore.planes.store.holders import QueueHolders
 from lakeshore.planes.store.inventories import Inventories
-from lakeshore.planes.store.job_versions import JobVersions
 from lakeshore.planes.store.jobs import Store
 from lakeshore.planes.store.lists import ALL
-from lakeshore.planes.store.personal_workers import PersonalWorkers
 from lakeshore.planes.store.sentinels import BATCHED
 from lakeshore.server.cache import QueryCache
 from lakeshore.states import TERMINAL
@@ -262,7 +261,7 @@ class NamespaceStore(Store):
 
     def _workers(self, queue: str | None) -> list[WorkerRow]:
         rows = super()._workers(queue)
-        owners = self._read(lambda tx: personal_workers.all_owners(tx, self._ns))
+        owners = self._read(lambda tx: division.all_owners(tx, self._ns))
         for row in rows:
             if row["worker_id"] in owners:
                 row["owner"] = owners[row["worker_id"]]
@@ -272,7 +271,7 @@ class NamespaceStore(Store):
         """Return whether a worker id is a member's own, or has not been used by another worker."""
 
         def query(tx: Transaction) -> bool:
-            owner = personal_workers.owner_of(tx, self._ns, worker_id)
+            owner = division.owner_of(tx, self._ns, worker_id)
             if owner is not None:
                 return owner == member
             seen_at = tx.rows("worker_seen", {"ns": self._ns, "worker": worker_id})[0].seen_at
@@ -444,14 +443,14 @@ class NamespaceStore(Store):
         jid, marker = state.jid, state.closed
         if marker is None or (state.attempt_seq + pieces + 1, marker + 1) != (marker, state.next_seq):
             return False
-        wanted = ((marker, checkpoints.mark(tx, self._ns, id)), (marker - 1, frame))
+        wanted = ((marker, journals.checkpoint_mark(tx, self._ns, id)), (marker - 1, frame))
         return all(_frame_at(tx, jid, seq) == body for seq, body in wanted)
 
     def _start_claim(self, tx: Transaction, row: Row, until: float) -> Claimed:
         if self._member not in (None, row.owned_by):  # the error undoes the claim
             raise DispatchError(f"claim: job {row.id!r} does not belong to {self._member}.")
         if row.fence > 1 and self._presence is not None and not self._presence.resumes:
-            checkpoints.drop(tx, self._ns, row.id)
+            journals.drop_checkpoint(tx, self._ns, row.id)
         claimed = super()._start_claim(tx, row, until)
         if self._maker is not None:
             name, seq = note_name("claim", row.seq), 2 * claimed.fence

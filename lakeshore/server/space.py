@@ -5,22 +5,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import json
 import time
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Set
 from concurrent.futures import Future
-from typing import Any, Final, NamedTuple, TypeVar
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from lakeshore.base import hooks
+from lakeshore.base.locks import Lock
 from lakeshore.errors import PlaneUnavailable
 from lakeshore.operations import ownership
 from lakeshore.operations.left_files import Expiry, deleted_among
 from lakeshore.operations.space import N_LARGEST
+from lakeshore.outputs import freeing
+from lakeshore.outputs.layout import Ledger
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.deadline import in_thread
 from lakeshore.planes.file_checks import CHECK_FILES, CHECK_SECONDS, FileCheck
-from lakeshore.planes.space import Removal, Space
-from lakeshore.server import access
+from lakeshore.planes.files import FILES, JOBS, job_of
+from lakeshore.planes.space import JobSize, Removal, Space
+from lakeshore.server import access, file_owners
+from lakeshore.server.blobs import BlobStore, ObjectKey, hash_names
 from lakeshore.server.cache import QueryCache
 from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, Rule, ServerContext, serves
 from lakeshore.server.fields import (
@@ -35,17 +44,14 @@ from lakeshore.server.fields import (
     text,
     whole,
 )
-from lakeshore.server.file_removal import FileRemover
+from lakeshore.server.file_backups import FileNotes, check_files, is_in
 from lakeshore.server.files import FileRoutes
 from lakeshore.server.http import Refusal
-from lakeshore.server.job_files import JobFiles
-from lakeshore.server.missing_files import check_files, is_in
-from lakeshore.server.namespaces import COUNT_SHARE, PruningStore
+from lakeshore.server.namespaces import COUNT_SHARE, NamespaceStore, PruningStore
 from lakeshore.server.openapi import content_of
 from lakeshore.states import TERMINAL
 
 T = TypeVar("T")
-
 _QUICK_SECONDS: Final = 0.05
 """A measurement that takes longer than this is cached."""
 _PATIENCE_SECONDS: Final = 1.5
@@ -91,6 +97,8 @@ _SIZES: Final = content_of(
     disk_bytes=whole(default=None),
     largest=several(nested(Fields(id=invocation_id(), size_bytes=whole(), own_bytes=whole()))),
 )
+_LINK_SECONDS: Final = 60.0
+"""The longest time between the touch of a content and the write of a new key that refers to it."""
 
 
 class _Freeing(NamedTuple):
@@ -299,3 +307,197 @@ def _cached(query: Callable[[], T]) -> QueryCache[T]:
 
 def _with_files(removal: Removal, file_bytes: int) -> dict[str, Any]:
     return removal._replace(freed_bytes=removal.freed_bytes + file_bytes)._asdict()
+
+
+class FileRemover:
+    """The removals of one namespace, of which one runs at a time."""
+
+    def __init__(
+        self, plane: NamespaceStore, list_files: Callable[[], JobFiles], workers_root: Path | None
+    ) -> None:
+        self._workers_root = workers_root
+        self._plane = plane
+        self._list_files = list_files
+        self._turn = Lock()
+        self._deleted: list[str] = []
+        self._latest: Future[None] | None = None
+
+    def remove_jobs(self, ids: Iterable[str], *, is_last: bool) -> Future[None]:
+        """Begin to remove the files of jobs. Unless `is_last`, they may have to wait for the next call."""
+        self._deleted.extend(ids)
+        if is_last or self._latest is None or self._latest.done():
+            self._latest = in_thread(self._remove_jobs, "lakeshore-storage")
+        return self._latest
+
+    def _remove_jobs(self) -> None:
+        with self._turn, contextlib.suppress(PlaneUnavailable, OSError):  # the daily sweep makes up for it
+            ids = {self._deleted.pop() for _ in range(len(self._deleted))}
+            if not ids:
+                return
+            files = self._list_files()
+            files.remove(deleted_among(self._plane, ids & files.sizes.keys()))  # an id may be in use again
+            if ledger := self._ledger():
+                freeing.discard(ledger, ids, None, is_last=True)
+
+    def free_left(
+        self, blobs: BlobStore | None, expiry: Expiry | None, *, dry_run: bool, owner: str | None = None
+    ) -> int:
+        """Remove the latest versions that deleted jobs have written, and return their size. Blocks.
+
+        With `owner`, the files of other owners and those without an owner stay.
+        """
+        plane = self._plane
+        with self._turn:
+            files = JobFiles(blobs, plane._ns).with_latest_versions()
+            absent = deleted_among(plane, files.sizes)
+            # Without a note, a job that still has files of its own may belong to a replaced database.
+            unknown = (absent & files.jobs_with_own_keys()) - FileNotes(plane).jobs()
+            expired = set() if expiry is None else plane.expired(*expiry)
+            ids = (absent - unknown) | expired
+            if owner is not None:
+                own = {id for id, each in plane.owners_of(list(expired)).items() if each == owner}
+                ids &= own | files.jobs_of(owner)
+            n_bytes = files.freed_by(ids)
+            if not dry_run:
+                files.remove(ids)
+            if owner is None and (ledger := self._ledger()):
+                # The workers of all namespaces have this root, but a note names only the jobs of this one.
+                ours = ids | FileNotes(plane).jobs()
+                n_bytes += freeing.free(
+                    ledger, None, lambda jobs: deleted_among(plane, jobs & ours) | expired, dry_run=dry_run
+                ).n_bytes
+        return n_bytes
+
+    def _ledger(self) -> Ledger | None:
+        if self._workers_root is None:
+            return None
+        ledger = Ledger(self._workers_root)
+        return ledger if ledger.exists() else None
+
+
+class _File(NamedTuple):
+    """A key, the job that it belongs to if there is one, and the time at which it was written."""
+
+    key: ObjectKey
+    job: str | None
+    at: float
+    is_old: bool
+    """Whether it is from a release that did not record the `ObjectKey.writer`."""
+
+    @property
+    def label(self) -> str:
+        """The name of the blob that has the writer of an old key. Rewriting the key might undo an upload."""
+        return f"{self.key.folder}/writers/{hash_names(self.key.name, repr(self.at))}"
+
+
+class JobFiles:
+    """A listing of the files of one namespace, which is empty if `blobs` is None. Its methods block."""
+
+    def __init__(self, blobs: BlobStore | None, ns: str) -> None:
+        self._blobs = blobs
+        self._listed_at = time.time()
+        self._by_digest = defaultdict[str, list[_File]](list)
+        self._size_of: dict[str, int] = {}
+        if blobs is None:
+            return
+        folder = f"{ObjectKey(ns, '', '').folder}/keys"
+        for entry in blobs.names(folder):
+            with contextlib.suppress(FileNotFoundError):  # it was removed meanwhile
+                record = json.loads(blobs.read(f"{folder}/{entry}"))
+                key = ObjectKey(ns, record["storage"], record["key"], record.get("writer"))
+                job = job_of(key.name) if key.storage == JOBS else None
+                self._by_digest[record["digest"]].append(
+                    _File(key, job, record["at"], "writer" not in record)
+                )
+                self._size_of[record["digest"]] = record["size"]
+
+    def with_latest_versions(self) -> Self:
+        """Count the keys for `run.read` as files of the jobs that have written them. Call this first."""
+        for files in self._by_digest.values():
+            twins = _jobs_by_key(files)
+            for n, file in enumerate(files):
+                if file_owners.common(file.key).storage == FILES:
+                    files[n] = file._replace(job=self._writer_of(file, twins))
+        return self
+
+    def _writer_of(self, file: _File, twins: dict[str, str]) -> str | None:
+        if not file.is_old or self._blobs is None:
+            return file.key.writer
+        with contextlib.suppress(FileNotFoundError):
+            return twins.get(file.key.name) or str(json.loads(self._blobs.read(file.label)))
+        return None  # it may be from `lakeshore put`
+
+    def jobs_of(self, owner: str) -> set[str]:
+        """Return the jobs that have written the latest versions of an owner's keys."""
+        every = (file for files in self._by_digest.values() for file in files)
+        return {file.job for file in every if file.job and file_owners.owner_of(file.key) == owner}
+
+    def jobs_with_own_keys(self) -> set[str]:
+        """Return the jobs that have files for `fetch`."""
+        every = (file for files in self._by_digest.values() for file in files)
+        return {file.job for file in every if file.job and file.key.storage == JOBS}
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all files. Equal files are stored once."""
+        return sum(self._size_of.values())
+
+    @cached_property
+    def sizes(self) -> dict[str, JobSize]:
+        """The size of each job's files, by id."""
+        sizes: dict[str, JobSize] = {}
+        for digest, files in self._by_digest.items():
+            owners = {file.job for file in files}
+            size_bytes = self._size_of[digest]
+            own_bytes = size_bytes if len(owners) == 1 else 0
+            for id in filter(None, owners):
+                known = sizes.get(id, JobSize(id, 0, 0))
+                sizes[id] = JobSize(id, known.size_bytes + size_bytes, known.own_bytes + own_bytes)
+        return sizes
+
+    def written_before(self, moment: float) -> set[str]:
+        """Return the jobs that have written all of their files before a time."""
+        later = {file.job for files in self._by_digest.values() for file in files if file.at > moment}
+        return {id for id in self.sizes if id not in later}
+
+    def freed_by(self, ids: Set[str]) -> int:
+        """Return the size of the files that only these jobs have."""
+        return sum(self._size_of[digest] for digest in self._only_of(ids))
+
+    def _only_of(self, ids: Set[str]) -> list[str]:
+        return [digest for digest, files in self._by_digest.items() if all(file.job in ids for file in files)]
+
+    def remove(self, ids: Set[str]) -> None:
+        """Remove the keys of deleted jobs, and the content that no other key refers to."""
+        if self._blobs is None:
+            return
+        for files in self._by_digest.values():
+            twins = _jobs_by_key(files)
+            for file in files:
+                if file.job in ids:
+                    _remove_key(self._blobs, file)
+                elif file.is_old and file.key.storage == FILES and twins.get(file.key.name) in ids:
+                    with self._blobs.scratch() as draft:
+                        draft.write_text(json.dumps(twins[file.key.name]))
+                        self._blobs.put(file.label, draft)
+        for digest in self._only_of(ids):
+            last = max(self._by_digest[digest], key=lambda file: file.at)
+            # A content that was touched after its last key may have a new key that this listing lacks.
+            since = max(last.at, self._listed_at - _LINK_SECONDS)
+            self._blobs.remove(last.key.content(digest), time.time() - since)
+
+
+def _jobs_by_key(files: list[_File]) -> dict[str, str]:
+    """Map each key that has this content to a job that has written it."""
+    return {
+        file.key.name.partition("/")[2]: file.job for file in files if file.job and file.key.storage == JOBS
+    }
+
+
+def _remove_key(blobs: BlobStore, file: _File) -> None:
+    """Remove a key, unless it has been written again since it was listed."""
+    with contextlib.suppress(FileNotFoundError):
+        if json.loads(blobs.read(file.key.record))["at"] == file.at:
+            blobs.remove(file.key.record, 0.0)
+    if file.is_old:
+        blobs.remove(file.label, 0.0)

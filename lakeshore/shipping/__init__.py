@@ -1,9 +1,9 @@
 """Send the modules and files that a job needs to its worker, and bring back the files that it writes.
 
 The submitter makes a `shipment` from a job's `mentions` and the rest of the `project`, without what is
-`hidden`. Of all `named_paths`, `file_choice` takes only the `written_paths`.
+`hidden`. Of all `named_paths`, `file_choice` takes only those that the user has written as paths.
 
-The shipment is stored as a `manifest` and an `upload`. On a host, the `workspace` places
+The shipment is stored as a `manifest` and content. On a host, the `workspace` places
 `host_copies` of the files, enters `job_imports`, and stops a job that uses `unsent_files`.
 A durable kernel gets further files and modules on demand, through its `kernel_guard`.
 What jobs and kernels write comes back in `chunks`, under the rules of `conflicts`.

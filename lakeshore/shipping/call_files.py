@@ -16,7 +16,7 @@ from lakeshore.shipping import standby
 from lakeshore.shipping.hidden import not_sent
 from lakeshore.shipping.manifest import HIDDEN, FileOptions, Manifest
 from lakeshore.shipping.shipment import Shipment
-from lakeshore.shipping.standby_limits import limits_of_calls
+from lakeshore.shipping.standby import limits_of_calls
 from lakeshore.wire.content import Split
 
 

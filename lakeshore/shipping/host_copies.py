@@ -18,7 +18,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, Any, Final, Literal, NamedTuple
 
 from lakeshore import settings
 from lakeshore.base import posix
@@ -29,13 +29,12 @@ from lakeshore.ids import new_id
 from lakeshore.planes.place import short_id
 from lakeshore.shipping import placed_files
 from lakeshore.shipping.cluster_sharing import Neighbours, Use, Uses
-from lakeshore.shipping.host_versions import HostVersions, Verdict
 from lakeshore.shipping.kernel_copies import UNLISTED, KernelCopies
 from lakeshore.shipping.kernel_guard import is_placeholder, revalidate
-from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest, OpenContent
+from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest, OpenContent, content_name
 from lakeshore.shipping.placed_files import PLACEHOLDER, Copy, Shelf
 from lakeshore.shipping.returned import free_name, state_of
-from lakeshore.shipping.spelling_links import remove_spelling_links
+from lakeshore.shipping.spellings import remove_spelling_links
 from lakeshore.wire.content import size_of
 
 _LEDGER: Final = "copies.json"
@@ -56,13 +55,11 @@ _REPLACED: Final = (
     "the job uses your version of {}, which is newer than the one that a job wrote on the host. The host's "
     "version was kept, with .changed- in front of its name"
 )
-
-
 _Ledger = dict[str, Copy | None]
 """The paths that were created for jobs. A directory has None."""
-
-
 _kernel_copies = functools.cache(KernelCopies)  # calls come by the thousand
+Verdict = Literal["same", "host's", "sent", "conflict"]
+"""Which version a job must use. In a conflict, the host's is a file of the user's, which has to stay."""
 
 
 class Copies:
@@ -500,3 +497,72 @@ def _paths_in(uses: Uses, *, named_only: bool = False) -> set[str]:
     for use in uses.values():
         paths |= set(use["paths"]).difference(use.get("unnamed", ()) if named_only else ())
     return paths
+
+
+class _Seen(NamedTuple):
+    """A file on the host, the local version at that moment, and whether a job wrote the former."""
+
+    size_bytes: int
+    modified_ns: int
+    content: str
+    modified_at: float
+    is_written: bool
+    is_equal: bool = False
+
+
+class HostVersions:
+    """What earlier jobs have learned about the files in a directory. Use it while the ledger is locked."""
+
+    def __init__(self, state: Path, folder: Path, *, is_users: bool) -> None:
+        self._file = state / f"versions-{short_id(str(folder))}.json"
+        self._is_users = is_users
+        self._is_edited = False
+        try:
+            stored = json.loads(self._file.read_bytes())
+        except FileNotFoundError:
+            stored = {}
+        self._seen = {path: _Seen(*fields) for path, fields in stored.items()}
+
+    def verdict(self, path: str, sent: Copy, placed: Copy | None) -> Verdict:
+        """Compare an existing file with the version that was sent. `placed` is the last copy put there."""
+        found = os.stat(path) if os.path.exists(path) else os.lstat(path)  # noqa: PTH110, PTH116 - of strings
+        version = FileVersion.of(found).ignoring_status()
+        seen = self._seen.get(path)
+        is_untouched = seen is not None and seen[:2] == version.portable
+        is_written = seen is not None and is_untouched and seen.is_written
+        is_known_equal = seen is not None and is_untouched and seen.is_equal and seen.content == sent.content
+        if is_known_equal or (found.st_size == size_of(sent.content) and content_name(path) == sent.content):
+            if version.is_settled():
+                self._set(path, _Seen(*version.portable, *sent, is_written=is_written, is_equal=True))
+            elif not is_written:  # the time is left out, since another edit may not change it
+                self._set(path, _Seen(found.st_size, 0, *sent, is_written=False, is_equal=True))
+            return "same"
+        # If only the host's file has changed since, it is newer whatever the two clocks say.
+        if placed == sent or (seen is not None and Copy(seen.content, seen.modified_at) == sent):
+            return "host's"
+        if self._is_users and not is_written:
+            return "conflict"
+        return "host's" if found.st_mtime > sent.modified_at else "sent"
+
+    def has_had(self, path: str, sent: Copy, placed: Copy | None) -> bool:
+        """Return whether the host's file was made from the content that was sent."""
+        return any(
+            each is not None and each.content == sent.content for each in (placed, self._seen.get(path))
+        )
+
+    def note_written(self, files: Mapping[str, os.stat_result], sent: Mapping[str, Copy]) -> None:
+        """Record the files that a job has written, given the versions that were sent with it."""
+        for path, found in files.items():
+            local = sent.get(path, Copy("", 0.0))
+            self._set(path, _Seen(*FileVersion.of(found).portable, *local, is_written=True))
+
+    def _set(self, path: str, seen: _Seen) -> None:
+        if self._seen.get(path) != seen:
+            self._seen[path] = seen
+            self._is_edited = True
+
+    def save(self) -> None:
+        """Store what was learned."""
+        if self._is_edited:
+            existing = {path: seen for path, seen in self._seen.items() if os.path.lexists(path)}
+            posix.write_atomically(self._file, json.dumps(existing).encode())

@@ -3,7 +3,7 @@
 The job gets a link for each such file in an ordinary directory, so that what it writes beside the data is its
 own, and comes back. Only a directory with very many files is linked as a whole.
 
-`lakeshore.shipping.owner_trees.in_place` is the worker's side.
+`lakeshore.shipping.owner_trees.tree` is the worker's side.
 
 If the workers are not known, the files are sent too, and a worker that can follow the links ignores them.
 Otherwise the manifest lists them as not sent. A worker that cannot follow the links then stops a job that

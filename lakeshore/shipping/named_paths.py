@@ -1,6 +1,6 @@
 """Find the files and directories that strings may name, alone or when they are joined with each other.
 
-Many of them are coincidences. `lakeshore.shipping.written_paths` decides which may leave this machine.
+Many of them are coincidences. `lakeshore.shipping.mentions` decides which may leave this machine.
 """
 
 # ruff: noqa: PTH110, PTH111, PTH112, PTH113, PTH114 - unlike `pathlib`, `os.path` accepts any string

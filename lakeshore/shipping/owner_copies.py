@@ -17,8 +17,7 @@ from lakeshore.base.text import some
 from lakeshore.outputs.owner_folders import OwnerFolder
 from lakeshore.shipping import placed_files
 from lakeshore.shipping.cluster_sharing import Uses
-from lakeshore.shipping.host_copies import Copies
-from lakeshore.shipping.host_versions import HostVersions, Verdict
+from lakeshore.shipping.host_copies import Copies, HostVersions, Verdict
 from lakeshore.shipping.manifest import Manifest, OpenContent
 from lakeshore.shipping.placed_files import Copy
 from lakeshore.shipping.returned import free_name

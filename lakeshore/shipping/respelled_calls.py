@@ -24,13 +24,14 @@ from lakeshore.analysis.modules import is_standard_or_ours
 from lakeshore.base.patching import Wrapper
 from lakeshore.shipping.kernel_copies import UNLISTED
 from lakeshore.shipping.kernel_guard import is_within
-from lakeshore.shipping.spelling_links import (
+from lakeshore.shipping.spellings import (
     PREFIX,
+    by_folded_name,
     has_spelling_link,
     is_spelling_link,
     remove_spelling_links,
+    spellings_of,
 )
-from lakeshore.shipping.spellings import by_folded_name, spellings_of
 from lakeshore.tracking import accesses
 
 _FUNCTIONS: Final = {

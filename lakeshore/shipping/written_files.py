@@ -18,7 +18,7 @@ from lakeshore.base.file_version import FileVersion
 from lakeshore.operations.stored import WorkspaceReport, Written, key_of
 from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, content_name
-from lakeshore.shipping.spelling_links import has_spelling_link, is_spelling_link, remove_spelling_links
+from lakeshore.shipping.spellings import has_spelling_link, is_spelling_link, remove_spelling_links
 
 STORED_FILES: Final = 200
 STORED_BYTES: Final = 1024 * 1024 * 1024

@@ -6,21 +6,20 @@ A name consists of the hexadecimal BLAKE3 digest, a hyphen and the size in bytes
 
 from __future__ import annotations
 
+import operator
 import os
 import re
 import sys
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from lakeshore.base import text
 from lakeshore.wire import pieces
 from lakeshore.wire.codecs import CONTENT_MARK, Buffer, Pickled, Stored, marks_in, plain_packb
 from lakeshore.wire.large import BYTES, LARGE, Parts, Source
-from lakeshore.wire.memo import Memo
-from lakeshore.wire.patches import Earlier, Folder
-from lakeshore.wire.pieces import Piece, Recipe
+from lakeshore.wire.pieces import Earlier, Folder, Piece, Recipe
 
 WHOLE: Final = -2
 """The code of a `Stored` whose content is a packed value."""
@@ -38,9 +37,10 @@ _PARALLEL_BYTES: Final = 16 * 1024 * 1024
 _MOST_THREADS: Final = 8
 THREADS: Final = 4
 """How many parts of a large value are hashed or written at a time."""
-
 Opener = Callable[[str], memoryview | None]
 """Returns the named content as writable bytes, or None to leave the `Stored` placeholder in the value."""
+T = TypeVar("T")
+_UNCHANGING: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,3 +303,46 @@ def _stored(value: object, code: int, head: bytes, recipes: list[Recipe]) -> Sto
 
 def _unnamed(origin: object) -> str:
     return origin if type(origin) is Label else type(origin).__name__
+
+
+@dataclass(slots=True)
+class _Entry(Generic[T]):
+    """`items` is a copy of a list from before user code last ran. `is_current` says that it is equal."""
+
+    value: Any
+    result: T
+    items: list[Any] | None = None
+    is_current: bool = True
+
+
+class Memo(Generic[T]):
+    """Results by the identity of objects, which it keeps alive."""
+
+    __slots__ = ("_entries",)
+
+    def __init__(self) -> None:
+        self._entries: dict[int, _Entry[T]] = {}
+
+    def get(self, value: Any) -> T | None:
+        """Return the result for an object, or None if there is none or the object may have changed."""
+        entry = self._entries.get(id(value))
+        if entry is None:
+            return None
+        if not entry.is_current:
+            assert entry.items is not None
+            entry.is_current = len(value) == len(entry.items) and all(map(operator.is_, value, entry.items))
+        return entry.result if entry.is_current else None
+
+    def put(self, value: object, result: T) -> None:
+        """Remember the result for an object."""
+        self._entries[id(value)] = _Entry(value, result)
+
+    def expire(self) -> None:
+        """Prepare for user code to run. Only lists of plain values are kept, as their changes are visible."""
+        for key, entry in list(self._entries.items()):
+            is_new_list = entry.items is None and type(entry.value) is list
+            if is_new_list and _UNCHANGING.issuperset(map(type, entry.value)):
+                entry.items = entry.value.copy()
+            if entry.items is None or not entry.is_current:  # the latter was not used by the last job
+                del self._entries[key]
+            entry.is_current = False

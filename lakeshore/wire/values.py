@@ -22,7 +22,7 @@ from msgpack import ExtType, unpackb
 
 from lakeshore.base import panics
 from lakeshore.errors import DispatchError, PackError, PickleRefused, UnpackError
-from lakeshore.wire import content, large, patches, registry
+from lakeshore.wire import content, large, pieces, registry
 from lakeshore.wire.codecs import (
     DECODERS,
     ENCODERS,
@@ -574,7 +574,7 @@ def _filled(code: int, head: bytes, recipes: list[Recipe], opener: FillingOpener
         except Exception as error:
             raise _Unread(error) from error
         for patch_name in patch_names:
-            patches.apply(_open(opener, patch_name), target)
+            pieces.apply_patches(_open(opener, patch_name), target)
 
     is_transposed = code == content.TRANSPOSED
     raw = Pending(content.size_of(name), read_into, is_transposed)

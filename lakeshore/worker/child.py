@@ -52,7 +52,7 @@ from lakeshore.worker.programs.attempt import export_marks
 from lakeshore.worker.reporting import stack_probes
 from lakeshore.worker.running.script import Script, has_kept_values
 from lakeshore.worker.sigterm_effects import watch
-from lakeshore.worker.spares import imports
+from lakeshore.worker.spares import plan
 from lakeshore.worker.spares.spare import Spare
 
 if TYPE_CHECKING:
@@ -641,7 +641,7 @@ class ChildMain:
         elif has_kept_values():
             reports.end("keeps")
         if self._script and self._rules.rank is None and not asks_for_process(outcome):
-            reports.end("plan", imports.plan_after_job(self._script.new_modules()))
+            reports.end("plan", plan.plan_after_job(self._script.new_modules()))
         if isinstance(outcome, Done):
             reports.end("done", outcome.result, outcome.frames)
         elif isinstance(outcome, Failed):

@@ -45,7 +45,7 @@ from lakeshore.worker.outcome import (
     failed,
     read_job,
 )
-from lakeshore.worker.reporting import beginnings, positions
+from lakeshore.worker.reporting import positions, remembered
 from lakeshore.worker.reporting.journals import Flusher, write_result
 
 CLAIM_WAIT: Final = 0.5
@@ -355,7 +355,7 @@ class Slot:
 
     def _start_afresh(self, claimed: Claimed) -> None:
         """Drop the snapshot of a call that has raised, since its state may be the cause."""
-        start = partial(beginnings.start_afresh, self._shared.plane, claimed, self.worker_id)
+        start = partial(remembered.start_afresh, self._shared.plane, claimed, self.worker_id)
         with contextlib.suppress(ClaimLost, DispatchError):  # the completion then fails too
             retry_while_unavailable(start, f"completing job {claimed.id}", self._give_up_reason)
 

@@ -7,15 +7,15 @@ import pytest
 from support.long_form import LONG
 from support.waiting import wait_until
 
-from lakeshore.kernel.host.last_output import redacted
+from lakeshore.kernel.host.kernel_process import redacted
 
 STARTUP = "profile_default/startup/00.py"
 CONFIG = "profile_default/ipython_kernel_config.py"
 BREAK_OUR_START = """
-import lakeshore.kernel.process.conda, sys, threading
+import lakeshore.kernel.process.main, sys, threading
 threading.Thread(target=threading.Event().wait).start()
 sys.excepthook = lambda *error: None
-lakeshore.kernel.process.conda.redirect_magics = {}.pop
+lakeshore.kernel.process.main.redirect_magics = {}.pop
 """
 FAULTS = {
     "descriptor": (

@@ -11,7 +11,7 @@ from support.waiting import disappearing, wait_until
 
 from lakeshore.cli import app
 from lakeshore.kernel.client.specs import Spec
-from lakeshore.kernel.host import trial
+from lakeshore.kernel.host import keeper
 from lakeshore.kernel.options import KernelOptions
 from lakeshore.kernel.packets import Start
 
@@ -143,9 +143,9 @@ def test_it_does_not_stay_for_what_a_crash_has_already_taken(brief, home):
 @pytest.mark.long
 def test_the_check_ends_before_the_memory_does(tmp_path_factory, monkeypatch):
     folder = tmp_path_factory.mktemp("t")
-    monkeypatch.setattr(trial, "_SPARE_BYTES", 1 << 60)
+    monkeypatch.setattr(keeper, "_SPARE_BYTES", 1 << 60)
     options = KernelOptions("1", str(folder), str(folder))
     failures = asyncio.run(
-        trial.failures(options, dict(os.environ), Start(str(folder), True, 1), folder / "s")
+        keeper.failures_of_trial(options, dict(os.environ), Start(str(folder), True, 1), folder / "s")
     )
     assert "memory" in failures["the variables"]

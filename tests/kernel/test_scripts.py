@@ -10,7 +10,7 @@ from support.notebook import notebooks
 from support.slurm_cluster import Cluster, needs_slurm
 from support.waiting import wait_until
 
-from lakeshore.agent.slurm import endings
+from lakeshore.agent.slurm import commands
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.saving.waiting import _only_starts
 
@@ -121,7 +121,7 @@ def test_only_a_statement_without_other_effects_is_repeated(statement, expected)
 def test_slurms_reason_is_read_from_the_log(tmp_path, monkeypatch, ending, expected):
     monkeypatch.setenv("LAKESHORE_ALLOCATION_LOGS", str(tmp_path))
     (tmp_path / "slurm-7.log").write_text(f"*** JOB 7 ON n1 CANCELLED AT 2026-01-01T10:00:00 {ending}")
-    assert expected in str(endings.reason_of("7"))
+    assert expected in str(commands.reason_of("7"))
 
 
 @pytest.fixture

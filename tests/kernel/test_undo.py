@@ -305,7 +305,7 @@ def test_an_undo_keeps_what_a_task_has_done_before_the_cell(notebook, folder):
 
 GATED = """import os, time
 get_ipython().kernel._saver._budget.allowance = lambda *args, **options: 0
-__import__('lakeshore.kernel.saving.budget').kernel.saving.budget._WAIT_SECONDS = 600
+__import__('lakeshore.kernel.saving.cell_session').kernel.saving.budget._WAIT_SECONDS = 600
 class Gated:
     def __reduce__(self):
         open('saving', 'w').close()

@@ -15,9 +15,9 @@ import lakeshore
 from lakeshore.cli import app
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.planes.ssh.command import Ssh
-from lakeshore.planes.ssh.existing import existing_python
 from lakeshore.planes.ssh.host import Host
 from lakeshore.planes.ssh.setup import Setup
+from lakeshore.planes.ssh.tools import existing_python
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 WHERE = "(__import__('os').environ.get('INSIDE'), __import__('of_site').NAME)"

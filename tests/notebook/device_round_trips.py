@@ -21,7 +21,7 @@ from lakeshore.cells.pickling.changes import Watch
 from lakeshore.cells.pickling.picklers import digest_of
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.settings import process_settings
-from lakeshore.integrations.torch.devices import checksum, cpu_copies, idle_gpu, records, reducers
+from lakeshore.integrations.torch.devices import cpu_copies, idle_gpu, records, reducers
 from lakeshore.integrations.torch.tensors import make_tensor, reduce_tensor
 
 CPU = {"STANDIN_KERNEL_ONLY": "1"}
@@ -281,18 +281,21 @@ def test_an_unchanged_tensor_keeps_its_graph(one):
 def test_the_checksum_notices(change):
     x = torch.rand(2**22 + 1).add(1).half().to("gpu")
     x[0] = 3
-    before = checksum.checksum(cpu_copies.bytes_of(x.untyped_storage()))
+    before = cpu_copies.checksum(cpu_copies.bytes_of(x.untyped_storage()))
     assert before is not None
-    assert before == checksum.checksum(cpu_copies.bytes_of(x.clone().untyped_storage()))
+    assert before == cpu_copies.checksum(cpu_copies.bytes_of(x.clone().untyped_storage()))
     exec(change, {"x": x})
-    assert before != checksum.checksum(cpu_copies.bytes_of(x.untyped_storage()))
+    assert before != cpu_copies.checksum(cpu_copies.bytes_of(x.untyped_storage()))
 
 
 def test_an_unchanged_storage_is_checked_once_per_pass_and_not_copied_again():
     views = list(torch.ones(4, 100_000).to("gpu"))
     digest = digest_of(views, {})
     cpu_copies.of(views[0]).array[0] += 1  # a copy would undo this
-    with mock.patch.object(cpu_copies, "checksum", wraps=checksum.checksum) as counted, without_collections():
+    with (
+        mock.patch.object(cpu_copies, "checksum", wraps=cpu_copies.checksum) as counted,
+        without_collections(),
+    ):
         assert digest_of(views, {}) != digest
     assert counted.call_count == 1
 

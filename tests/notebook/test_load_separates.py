@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from support.projects import project
 
-from lakeshore.cell_jobs.separated import separation_notes
+from lakeshore.cell_jobs.variables import separation_notes
 
 
 def notes(before, **loaded):

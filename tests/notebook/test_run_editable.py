@@ -3,7 +3,7 @@
 import pytest
 from support.editable import AUTORELOAD, Editable, write
 
-from lakeshore.analysis.package_files import LIBRARY_BYTES
+from lakeshore.analysis.modules import LIBRARY_BYTES
 
 RUN = "%%lakeshore run\n"
 

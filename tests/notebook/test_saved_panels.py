@@ -6,8 +6,8 @@ import pytest
 from support.kernel import Kernel
 
 from lakeshore import Dispatch, SyncQueue, wire
-from lakeshore.notebook.panels.outputs import Subject
-from lakeshore.notebook.panels.pages import COMM
+from lakeshore.notebook.panels.busy_kernel import COMM
+from lakeshore.notebook.panels.displays import Subject
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 

@@ -13,7 +13,7 @@ from support.stored_texts import assert_not_stored
 from lakeshore import Dispatch, HttpDispatch, SyncQueue, thunk, wire
 from lakeshore.base import posix
 from lakeshore.cells.settings import call_variables as variables
-from lakeshore.cells.settings import of_notebook, private_file
+from lakeshore.cells.settings import environment, of_notebook
 
 SECRET = "tulip-" + os.urandom(6).hex()
 PRELUDE = """import os, sys, logging, lakeshore
@@ -216,15 +216,15 @@ def test_a_schedule_outlives_its_kernel_and_the_worker_of_another_kernel_has_its
 
 
 def test_an_old_file_is_removed_once_no_job_can_need_it(plane):
-    name = private_file.PrivateFiles(plane).write({"TOKEN": SECRET}, {})
+    name = environment.PrivateFiles(plane).write({"TOKEN": SECRET}, {})
     path = posix.private_folder("calls") / name
     queue = SyncQueue("late", dispatch=plane)
     id = queue.submit(thunk(pow, 2, 3))
     os.utime(path, (0, 0))
-    private_file.PrivateFiles(plane)
+    environment.PrivateFiles(plane)
     assert path.exists()
     queue.cancel(id)
-    private_file.PrivateFiles(plane)
+    environment.PrivateFiles(plane)
     assert not path.exists()
 
 

@@ -14,7 +14,7 @@ from lakeshore.base.integrations import registry
 
 ROOT = Path(__file__).parents[2]
 LAYERS = {
-    -1: "errors stored_names shipping.credentials shipping.exclusions base.text base.file_names",
+    -1: "errors stored_names shipping.credentials base.text base.file_names",
     0: "base states settings version shipping.hidden shipping.cluster_sharing",
     1: "analysis ids inventory wire context keys metrics base.same_files",
     2: "job_files tracking charts shipping.git_trees",
@@ -40,7 +40,7 @@ IMPORTED_IN = {
     "IPython": (*IN_IPYTHON, "lakeshore/kernel/", "lakeshore/cells/shell.py"),
     "ipywidgets": (*IN_IPYTHON, "widgets/"),
     "traitlets": (*IN_IPYTHON, "lakeshore/cells/shell.py", "widgets/"),
-    "httpx": ("lakeshore/planes/http/connection.py", "lakeshore/worker/notifications/webhook.py"),
+    "httpx": ("lakeshore/planes/http/connection.py", "lakeshore/worker/notifications/notice.py"),
     "cloudpickle": ("lakeshore/functions/",),
     "joblib": (
         "lakeshore/joblib.py",
@@ -69,7 +69,7 @@ NAMES_A_LIBRARY = {
     "functions/track.py": "rich",
     "metrics/lines.py": "keras safetensors",  # it parses text, which may come from another program
     "cell_jobs/held/placeholder.py": "torch",  # ``__torch_function__``
-    "pools/threads.py": "threadpoolctl",  # it limits the threads of any library with this
+    "pools/calls.py": "threadpoolctl",  # it limits the threads of any library with this
     "tracking/accesses.py": "matplotlib",  # its cache directory
     # `table` and `curves` return data frames.
     "magics/command_table.py": "pandas",

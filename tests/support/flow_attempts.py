@@ -17,7 +17,7 @@ from lakeshore.cells.resume import live, position, variables
 from lakeshore.cells.resume.entries.calls import Entries
 from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.pace import DEPTHS
-from lakeshore.cells.resume.reducers import Reducers
+from lakeshore.cells.resume.session import Reducers
 
 _files = (f"<generated cell {n}>" for n in itertools.count())
 

@@ -8,7 +8,7 @@ import time
 from lakeshore import thunk
 from lakeshore.base.processes.identity import exists
 from lakeshore.operations.gpus import gpu_wait
-from lakeshore.worker.exclusive.idle_first import OFFER_SECONDS
+from lakeshore.worker.exclusive.runner import OFFER_SECONDS
 from support.waiting import wait_until
 
 PATIENCE = 180

@@ -19,7 +19,7 @@ from lakeshore.operations import doctor
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import KINDS
 from lakeshore.planes.holders import Holder
-from lakeshore.planes.store import division, inventories, personal_workers
+from lakeshore.planes.store import division, inventories
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 from lakeshore.server.tokens import Tokens
@@ -78,7 +78,7 @@ class Team:
 
 @pytest.fixture(params=["sqlite", "postgres"])
 def team(request, tmp_path, monkeypatch):
-    monkeypatch.setattr(personal_workers, "KNOWN_SECONDS", 0.0)
+    monkeypatch.setattr(division, "KNOWN_SECONDS", 0.0)
     monkeypatch.setattr(inventories, "FLEET_SECONDS", 0.0)
     monkeypatch.setattr(division, "GIVE_WAY_SECONDS", 600.0)
     with contextlib.ExitStack() as stack:

@@ -14,10 +14,10 @@ from support.waiting import wait_until
 
 from lakeshore import LakeshoreError
 from lakeshore.shipping.manifest import MODEST_FILES
-from lakeshore.shipping.owner_trees.in_place import take_links
+from lakeshore.shipping.owner_trees.tree import take_links
 from lakeshore.shipping.readers import Account, accounts_of
 from lakeshore.shipping.shipment import Shipment
-from lakeshore.shipping.standby_limits import StandbyLimits
+from lakeshore.shipping.standby import StandbyLimits
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 SIZE = 2_000_000

@@ -11,8 +11,7 @@ from lakeshore.cli.app import run
 from lakeshore.errors import NotSupported
 from lakeshore.notebook.kernel_workers import table_of_all
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
-from lakeshore.operations.position import Position
-from lakeshore.operations.why import explain
+from lakeshore.operations.why import Position, explain
 
 
 def notes_with(feed, text):

@@ -10,7 +10,7 @@ import pytest
 from support.credential_cases import CERTAIN, CREDENTIALS, HARMLESS, POSSIBLE, SECRET
 
 from lakeshore.base.credentials import is_certain_credential, is_possible_credential, redacted_lines
-from lakeshore.cell_jobs.reuse.variable_digests import digests_of
+from lakeshore.cell_jobs.reuse.cell_identity import digests_of
 from lakeshore.cell_jobs.sweeps import axes
 from lakeshore.cells.clients import search
 from lakeshore.cells.parameters import NOT_SMALL, parameters_of, small_value

@@ -15,8 +15,8 @@ from lakeshore.base.gpus.devices import CUDA, ORDER, ROCR, identified_gpus
 from lakeshore.base.gpus.load import Load, Loads
 from lakeshore.base.gpus.pool import exclusive_environments, selecting
 from lakeshore.inventory import Inventory, current_inventory
-from lakeshore.worker.exclusive import gauge
-from lakeshore.worker.exclusive.locks import Locks
+from lakeshore.worker.exclusive import status
+from lakeshore.worker.exclusive.status import Locks
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 A, B = (f"GPU-{letter}{os.urandom(8).hex()}" for letter in "ab")
@@ -67,7 +67,7 @@ def test_amd_gpus_are_identified_through_both_variables(smi, tmp_path, monkeypat
 
 
 def test_the_gauge_tells_other_programs_from_jobs_and_desktops(smi):
-    meter = gauge.Gauge(identified_gpus())
+    meter = status.Gauge(identified_gpus())
     smi(f"echo 0, {A}, 900, 1000, 0; echo 1, {B}, 100, 1000, 0")
     memory = Locks("memory")
     assert memory.take(A)
@@ -91,7 +91,7 @@ def answering(gpus, processes=""):
     ids=["small", "unified", "hidden"],
 )
 def test_a_gpu_is_used_until_it_is_seen_without_the_other_program(smi, memory, processes):
-    meter = gauge.Gauge(identified_gpus()[:1])
+    meter = status.Gauge(identified_gpus()[:1])
     smi(answering(f"echo '0, {A}, {memory}, 0'; echo 1, {B}, 50, 1000, 0", processes))
     meter.measure()
     assert (meter.faults, meter.used, meter.idle) == ({}, {A}, {B})
@@ -120,7 +120,7 @@ ONLY_B = f'case "$*" in *--id=1) echo 1, {B}, 0, 1000, 0;; *) FAILURE;; esac'
     ids=["message", "status", "fields", "all"],
 )
 def test_a_lost_gpu_does_not_hide_the_others(smi, script, lost):
-    meter = gauge.Gauge(identified_gpus())
+    meter = status.Gauge(identified_gpus())
     smi(script)
     meter.measure()
     assert (meter.is_silent, meter.faults) == (False, dict.fromkeys(lost, Condition.LOST))
@@ -141,11 +141,11 @@ def test_an_agent_sees_no_room_on_a_lost_gpu_and_a_load_where_memory_is_unknown(
     "script", ["exit 9", 'while [ -e "$0" ]; do sleep 0.05; done'], ids=["fails", "hangs"]
 )
 def test_the_last_answer_applies_while_nvidia_smi_gives_none(smi, script, tmp_path, monkeypatch, caplog):
-    meter = gauge.Gauge(identified_gpus())
+    meter = status.Gauge(identified_gpus())
     smi(f"echo 0, {A}, 900, 1000, 0; echo 1, {B}, 0, 1000, 0")
     meter.measure()
     smi(script)
-    monkeypatch.setattr(gauge, "ANSWER_SECONDS", 0.05)
+    monkeypatch.setattr(status, "ANSWER_SECONDS", 0.05)
     meter.measure()
     (tmp_path / "nvidia-smi").unlink()
     wait_until(lambda: "nvidia-smi has failed" in caplog.text)
@@ -155,7 +155,7 @@ def test_the_last_answer_applies_while_nvidia_smi_gives_none(smi, script, tmp_pa
 @pytest.mark.slow
 def test_a_lock_holds_for_another_process_and_user():
     code = (
-        "import os, sys; from lakeshore.worker.exclusive.locks import Locks\n"
+        "import os, sys; from lakeshore.worker.exclusive.status import Locks\n"
         "if os.geteuid() == 0: os.setuid(65534)\n"
         "print([(Locks('job').is_taken(id), Locks('job').take(id)) for id in sys.argv[1:]])"
     )

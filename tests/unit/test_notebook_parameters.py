@@ -10,8 +10,8 @@ from nbformat.v4 import new_code_cell, new_notebook
 from lakeshore import notebook_job
 from lakeshore.functions.arguments import read_calls
 from lakeshore.notebook_jobs.effect import check_effect
-from lakeshore.notebook_jobs.inject import inject
 from lakeshore.notebook_jobs.job import Notebook
+from lakeshore.notebook_jobs.run import inject
 
 
 @pytest.fixture

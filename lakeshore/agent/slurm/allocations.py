@@ -16,16 +16,15 @@ from typing import Final
 
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout, save_json
-from lakeshore.agent.logins import KernelLogins
 from lakeshore.agent.slurm import commands
 from lakeshore.agent.slurm.claims import Claims, is_out_of_memory
 from lakeshore.agent.slurm.commands import SlurmFailed, SlurmJob
 from lakeshore.agent.slurm.messages import Orders, Report
-from lakeshore.agent.workers import Demand
+from lakeshore.agent.workers import Demand, KernelLogins
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import poll_until
 from lakeshore.base.text import duration, one_line
-from lakeshore.outputs.cluster import forget_ended_writers
+from lakeshore.outputs.location import forget_ended_writers
 from lakeshore.planes.kernel_queues import is_group, kernel_of
 from lakeshore.planes.sqlite import Dispatch
 from lakeshore.planes.ssh.protocol import SlurmOptions, known_fields, options_of
@@ -386,7 +385,7 @@ class Allocations:
         state = None if job is None else job.state
         if state and kernel_of(allocation.queue) and allocation.has_worked:
             with contextlib.suppress(OSError), self._log_of(id).open("a", encoding="utf-8") as log:
-                log.write(f"lakeshore: the allocation ended as {state}\n")  # see `endings`
+                log.write(f"lakeshore: the allocation ended as {state}\n")  # `commands` reads it
         claims = self._claims_of(allocation)
         if is_out_of_memory(state, self._log_of(id)):
             claims.fail_for_memory(id)

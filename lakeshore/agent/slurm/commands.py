@@ -11,8 +11,10 @@ import subprocess
 import time
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
+from lakeshore import settings
 from lakeshore.base.text import one_line
 from lakeshore.errors import DispatchError
 
@@ -41,6 +43,17 @@ _NOT_INHERITED: Final = re.compile(
     r"|SBATCH_(WAIT|ARRAY_INX|CLUSTERS)"
 )
 _MARK: Final = b"lakeshore: the variables start here\0"
+LIMIT_IS_NEAR: Final = "the time limit is near"
+LAST_CALL: Final = "the time limit is about to be reached"
+"""What an allocation logs when it drains, and when a kernel's programs should write their checkpoints."""
+_REASONS: Final = {
+    r"[Ee]xceeded \w* ?memory limit|ended as OUT_OF_MEMORY": None,  # the work itself is the cause
+    r"DUE TO PREEMPTION|ended as PREEMPTED": "was preempted",
+    r"DUE TO NODE FAILURE|ended as NODE_FAIL": "lost its node to a node failure",
+    r"JOB .* CANCELLED AT \S+ (DUE to SIGNAL.*)?\*\*\*|ended as CANCELLED": "was cancelled with scancel",
+    rf"DUE TO TIME LIMIT|ended as TIMEOUT|{LIMIT_IS_NEAR}|{LAST_CALL}": "reached its time limit",
+}
+"""The first pattern that matches counts. slurmstepd writes its line before it signals the processes."""
 
 
 class SlurmFailed(DispatchError):
@@ -210,3 +223,19 @@ def confirms_end(allocation: str) -> bool:
             job = own_jobs().get(id)
             return job is None or job.has_ended
     return False
+
+
+def log_of(id: str | None) -> str:
+    """Return the log of this worker's allocation or of an earlier one. It is empty if it cannot be read."""
+    folder = settings.allocation_logs()
+    with contextlib.suppress(OSError):
+        if folder and id:
+            return Path(folder, f"slurm-{id}.log").read_text("utf-8", "replace")
+    return ""
+
+
+def reason_of(id: str | None) -> str | None:
+    """Say how SLURM has taken an allocation away, or return None if it has not."""
+    log = log_of(id)
+    reason = next((reason for pattern, reason in _REASONS.items() if re.search(pattern, log)), None)
+    return reason and f"SLURM job {id} {reason}"

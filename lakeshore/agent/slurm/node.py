@@ -29,8 +29,7 @@ from lakeshore.agent import control, ownership
 from lakeshore.agent.bridge import Bridge
 from lakeshore.agent.environments import WorkerSpec
 from lakeshore.agent.layout import Layout
-from lakeshore.agent.slurm.commands import own_allocation
-from lakeshore.agent.slurm.endings import LAST_CALL, LIMIT_IS_NEAR
+from lakeshore.agent.slurm.commands import LAST_CALL, LIMIT_IS_NEAR, own_allocation
 from lakeshore.agent.slurm.messages import REPORT, Orders, Report
 from lakeshore.agent.workers import Workers
 from lakeshore.base import gpus

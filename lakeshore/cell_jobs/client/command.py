@@ -6,6 +6,7 @@ import argparse
 import functools
 import gc
 import sys
+import time
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -15,30 +16,35 @@ from IPython.core.error import UsageError
 from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
 from lakeshore.base.short_ids import shorten_ids
-from lakeshore.base.text import nearest, some, timestamp
-from lakeshore.cell_jobs.client import background, lookups, page_notice, resend
+from lakeshore.base.text import nearest, size, some, timestamp
+from lakeshore.cell_jobs.client import background, collector, resend
 from lakeshore.cell_jobs.client import code as cell_code
-from lakeshore.cell_jobs.client.apply_result import Result, ResultApplier, held_variables_of
+from lakeshore.cell_jobs.client.apply_result import (
+    REPLACED,
+    Result,
+    ResultApplier,
+    held_variables_of,
+    old_holders,
+)
 from lakeshore.cell_jobs.client.attach import Attachment
+from lakeshore.cell_jobs.client.background_load import digests_of, marks_at_start
 from lakeshore.cell_jobs.client.flags import mistaken_queue_notes
-from lakeshore.cell_jobs.client.holders import REPLACED, old_holders
 from lakeshore.cell_jobs.client.inputs import Inputs, JobOptions, collect_reachable
-from lakeshore.cell_jobs.client.killed import last_snapshot
-from lakeshore.cell_jobs.client.marks import marks_at_start
-from lakeshore.cell_jobs.client.numbering import digests_of
 from lakeshore.cell_jobs.client.outputs import Follower
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.client.status import Status
 from lakeshore.cell_jobs.client.submission import Prepared, Submitter
 from lakeshore.cell_jobs.debugging import attach_frames
-from lakeshore.cell_jobs.held.unfetch import hold_as_for
+from lakeshore.cell_jobs.held.download import free_memory
+from lakeshore.cell_jobs.held.job_inputs import hold_as_for
+from lakeshore.cell_jobs.held.variables import Link
 from lakeshore.cell_jobs.reuse.cell_identity import cell_tag
 from lakeshore.cell_jobs.reuse.earlier_cells import Earlier
 from lakeshore.cell_jobs.reuse.kernel_jobs import CellKey
 from lakeshore.cell_jobs.variables import require_consent
-from lakeshore.cells.ending import Applied
+from lakeshore.cells.ending import Applied, groups_of
 from lakeshore.cells.opened import written
-from lakeshore.cells.oversized_results import groups_of
+from lakeshore.cells.resume import inspection
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.cells.stored import Stored
 from lakeshore.errors import (
@@ -52,14 +58,18 @@ from lakeshore.errors import (
 from lakeshore.notebook import job_refs
 from lakeshore.notebook.notes import listed
 from lakeshore.notebook.origin import origin
+from lakeshore.notebook.panels.displays import publish
+from lakeshore.notebook.panels.surface import NO_NOTICES, shows_notices
 from lakeshore.notebook.space import warn_if_low
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.windows import require_cell_worker
 from lakeshore.operations.stored import StoredFacts
+from lakeshore.operations.summary import name_of, run_time
 from lakeshore.planes.contract import JobRow, Plane, check_name
 from lakeshore.planes.hosted import host_of
 from lakeshore.planes.owners import user_of
 from lakeshore.queues import failures
+from lakeshore.queues.notice import text_of_ending
 from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.large import LARGE
@@ -70,6 +80,7 @@ from lakeshore.worker.outcome import OUT_OF_GPU_MEMORY
 _MANY_MODULES: Final = 200
 _record_folder: Final = functools.lru_cache(maxsize=1)(used_folders.record)
 """Lets a worker recognize that a job's directory has been moved."""
+_UNCHANGED: Final = "the job stored no variables, so the notebook's variables are unchanged"
 
 
 class Run:
@@ -123,10 +134,10 @@ class Run:
         status.is_attached = earlier is not None
         status.cancels_on_interrupt = self._options.on_interrupt == "cancel"
         if self._options.notify:
-            page_notice.ask_permission(id)
+            ask_permission(id)
         row, stored = self._follow(id, status, earlier, changeable, cell.code)
         if self._options.notify:
-            page_notice.notify(self._plane, row)
+            notify_page(self._plane, row)
         self._session.jobs.note_finished(cell.key, row)
         if self._submitter is not None and row["state"] == State.SUCCEEDED:
             self._submitter.note_success()
@@ -238,7 +249,7 @@ class Run:
         else:
             id = earlier.row["id"]
             self._queue = earlier.row["queue"]  # `--attach` may name a job of another queue
-            outdated = lookups.outdated_spares(earlier, inputs.cell, namespace)
+            outdated = collector.outdated_spares(earlier, inputs.cell, namespace)
             is_held_again = not self._options.background and self._hold_again(earlier, inputs)
             if inputs.job_inputs.fetch_as_for(earlier.cell) or outdated or is_held_again:
                 inputs = self.collect(cell._replace(options=cell.options._replace(without=outdated)))
@@ -324,7 +335,7 @@ class Run:
         if row["state"] == State.SUCCEEDED:  # otherwise the error says so
             for name in _missed(stored):
                 self.notes.append(
-                    f"the cell looked for a variable, but {lookups.not_sent(name, inputs.left)}"
+                    f"the cell looked for a variable, but {collector.not_sent(name, inputs.left)}"
                 )
         if not stored.is_complete:
             self.notes += written.abandon(inputs.table.objects, since=row["submitted_at"])
@@ -430,9 +441,52 @@ def _error(row: JobRow, stored: Stored, applied: Applied, inputs: Inputs) -> Bas
     if (failure := InvocationFailed.from_row(row)).type == OUT_OF_GPU_MEMORY:
         lines.append(f"lakeshore: {failure.type}: {failure.message.splitlines()[0]}")
     unsent = inputs.cell["lookups"]["unsent"]
-    for name in dict.fromkeys(lookups.named_by(error) + _missed(stored)):
+    for name in dict.fromkeys(collector.named_by(error) + _missed(stored)):
         if name in unsent or name in inputs.left:
-            lines.append(f"lakeshore: {lookups.not_sent(name, inputs.left)}.")
+            lines.append(f"lakeshore: {collector.not_sent(name, inputs.left)}.")
     if lines:  # IPython shows these instead of the frames in this process
         vars(error)["_render_traceback_"] = lambda: lines
     return error
+
+
+def ask_permission(id: str) -> None:
+    """Let the browser ask whether it may show notifications, while the user is still looking."""
+    _run_script("", id, refused=NO_NOTICES)
+
+
+def notify_page(plane: Plane, row: JobRow) -> None:
+    """Show the notification about a finished job."""
+    name = name_of(plane, row["id"]) or ""
+    _run_script(text_of_ending(name, [row["state"]], run_time(row, time.time())), row["id"], refused="")
+
+
+def _run_script(text: str, id: str, *, refused: str) -> None:
+    if shows_notices():
+        from lakeshore_widgets import notice  # it may not be installed
+
+        publish({"application/javascript": notice.script(text, id=id, refused=refused), "text/plain": ""})
+
+
+def last_snapshot(link: Link, row: JobRow, notes: list[str]) -> Result | None:
+    """Return the snapshot that the notebook should apply, or None. Add a note that says which."""
+    id = row["id"]
+    # A larger snapshot is only loaded if the user asks for it.
+    most_bytes = free_memory() if link.is_local else settings.large_variable_bytes()
+    try:
+        head = inspection.latest(link.plane, id)
+        if head is not None and head.size_bytes > most_bytes:
+            notes.append(
+                f"{_UNCHANGED}. To get those of its {head.describe(row)}, which has "
+                f"{size(head.size_bytes)}, run %lakeshore load {shorten_ids(id)}"
+            )
+            return None
+        found = None if head is None else inspection.download(link.plane, id)
+    except LakeshoreError as error:  # it must not hide the job's own error
+        notes.append(f"{_UNCHANGED}. Its snapshot could not be read: {error}")
+        return None
+    if found is None:
+        notes.append(_UNCHANGED)
+        return None
+    head, parcel = found
+    notes.append(f"the job stored no final variables, so the notebook has those of its {head.describe(row)}")
+    return Result(head.ending, lambda: parcel, head.state)

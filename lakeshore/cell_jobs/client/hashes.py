@@ -23,9 +23,8 @@ from IPython.core.error import UsageError
 from lakeshore.analysis.cell_names import CellNames
 from lakeshore.analysis.parsing import parse_source
 from lakeshore.analysis.scopes import DEFINITIONS, names_in
-from lakeshore.analysis.set_order import Reading, Use, readings_in
+from lakeshore.analysis.set_order import UNKNOWN, Reading, Term, Use, readings_in
 from lakeshore.analysis.syntax import root_name
-from lakeshore.analysis.terms import UNKNOWN, Term
 from lakeshore.base.patching import tolerating
 from lakeshore.base.short_ids import shorten_ids
 

@@ -32,7 +32,7 @@ from lakeshore.cells.pickling.picklers import can_pickle
 from lakeshore.cells.set_up import record
 from lakeshore.cells.trained.left_behind import left_behind_note
 from lakeshore.errors import CaptureError
-from lakeshore.functions.project import unobserved
+from lakeshore.functions.project import guesses
 from lakeshore.functions.project.module_origins import Origin, Place
 from lakeshore.functions.project.module_places import ABSENT, is_data, survives_copying
 from lakeshore.wire.parcel_records import Kind
@@ -165,7 +165,7 @@ def _may_omit(kind: type) -> bool:
 def _is_loss(origin: Origin, place: Place, name: str) -> bool:
     """Return whether a job that starts from the import's value of a changed place would behave otherwise."""
     imported, value = origin.as_imported(place.path), place.value
-    uses = unobserved.uses_so_far(())
+    uses = guesses.uses_so_far(())
     if origin.is_rebound(place):  # otherwise a module or a library has created it when it was first needed
         had_value = imported is not None and imported is not ABSENT and is_data(imported)
         return name in uses.written or (had_value and not _is_handle(value))

@@ -39,7 +39,7 @@ from lakeshore.planes.requirements import Requirements
 from lakeshore.queues.batch import Batch
 from lakeshore.queues.differences import new_differences
 from lakeshore.queues.notice import NotifyWarning, submit_with_notice
-from lakeshore.shipping.upload import LABEL
+from lakeshore.shipping.shipment import LABEL
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.parcel_records import Kind
 

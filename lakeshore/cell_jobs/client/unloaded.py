@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from lakeshore.planes.contract import Plane
 
 Mark = bytes | int
-"""The digest of a value, or its `id`. See `lakeshore.cell_jobs.client.marks`."""
+"""The digest of a value, or its `id`. See `lakeshore.cell_jobs.client.background_load`."""
 
 
 class LoadedMark(NamedTuple):

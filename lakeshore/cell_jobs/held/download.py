@@ -12,7 +12,7 @@ from lakeshore.base.text import size
 from lakeshore.cell_jobs.held.variables import Claim, Fetched, Group, HeldVariables
 from lakeshore.cell_jobs.reuse.cell_identity import held_digest
 from lakeshore.cells.parcel import Parcel
-from lakeshore.cells.pickling.hashers import fast_digest
+from lakeshore.cells.pickling.changes import fast_digest
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.cells.resident.group_parcels import apply_group, read_parcel, table_of

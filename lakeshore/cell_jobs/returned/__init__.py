@@ -2,5 +2,5 @@
 
 `delivery` decides what becomes of each local file when a job has finished, and `download` transfers files.
 Large ones stay pending (see `lakeshore.shipping.returned`) until `needs` sees a statement use them, or
-`mentions` finds that it may. Meanwhile, `holding` keeps a control plane from deleting their jobs.
+finds that it may. Meanwhile, a control plane is kept from deleting their jobs.
 """

@@ -5,12 +5,12 @@ from __future__ import annotations
 import functools
 import os
 import posixpath
+import sys
 from collections import defaultdict
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from lakeshore.cell_jobs.returned.holding import hold_jobs
 from lakeshore.errors import NotSupported, UnknownInvocation
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.stored import StoredFacts, key_of
@@ -20,6 +20,7 @@ from lakeshore.planes.host_files import BATCH_BYTES, AgentFiles, Piece, Range
 from lakeshore.shipping import packs
 from lakeshore.shipping.chunks import Chunk, Download, Drafts, Part, Target, length_of
 from lakeshore.shipping.conflicts import back_up
+from lakeshore.shipping.holds import update_holds
 from lakeshore.shipping.returned import (
     HostFile,
     Returned,
@@ -183,3 +184,9 @@ def _stored_copy(plane: Plane, file: HostFile, data: bytes | None = None) -> Pat
         raise OSError(why if is_control_plane(plane) else _CHANGED) from None
     os.utime(draft, ns=(file.modified_ns, file.modified_ns))  # so that it never seems newer than it is
     return draft
+
+
+def hold_jobs(plane: Plane, pending: Iterable[HostFile] | None = None) -> None:
+    """Call `update_holds`, and show its warnings."""
+    for warning in update_holds(plane, pending):
+        sys.stderr.write(f"lakeshore: {warning}\n")

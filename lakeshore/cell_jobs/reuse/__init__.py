@@ -18,7 +18,7 @@ Tasks of a joblib study
 -----------------------
 1. **A task's key** (`studies`) is the study's name, the task's digest, and the number of equal tasks so far
    in this call of `Parallel`, because equal tasks may draw random numbers.
-2. **The digest** (`study_identity`) covers the function with its globals, the arguments, the user's modules,
+2. **The digest** (`studies`) covers the function with its globals, the arguments, the user's modules,
    the versions of packages, the source of editable ones, and the environment variables that strings name.
    A task is never reused if it cannot be hashed, runs text as code, imports by a computed name, uses
    ``__main__`` as a module, or has a writable memory map.

@@ -3,21 +3,35 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import libraries, registry
-from lakeshore.cell_jobs.reuse import variable_digests
 from lakeshore.cell_jobs.reuse.light_record import LightRecord
 from lakeshore.cells import generators
 from lakeshore.cells.request import CellIdentity, GeneratorIdentity, VariableIdentity
 from lakeshore.cells.settings import environment, process_settings
+from lakeshore.cells.settings.environment import slow_digest
 from lakeshore.cells.settings.of_notebook import SET_BY_THE_KERNEL
 from lakeshore.planes.place import environment_id
 from lakeshore.wire.parcel_records import SHELL, Kind
+
+# These two patterns are a stored format. The keys of studies, and the identities of cells, have a digest for
+# each variable that they match. If it became a plain value, no job of an earlier release would be reused.
+_DIGESTED_NAME: Final = re.compile(
+    r"TOKEN(?!IZER)|SECRET|PASS(?:W|PHRASE|$|_)|PWD$|KEY|CREDENTIAL|AUTH|COOKIE|SESSION|PRIVATE|DSN|WEBHOOK|"
+    r"SIGNATURE|(?:^|_)(?:PAT|PIN|PW)(?:$|_)",
+    re.IGNORECASE,
+)
+_DIGESTED_VALUE: Final = re.compile(
+    r"://[^/@\s]*@|(?i:password|pwd|token|key|sig)\w*\W?[=:]"
+    r"|\A(?![/~.])(?s:.*?)(?:[A-Za-z0-9+]{16}|(?=.*\d)(?=.*[A-Za-z])\S{20})"
+)
 
 
 def digest_of_repr(*parts: object) -> bytes:
@@ -103,7 +117,7 @@ def held_digest(name: str, own: bytes | None, bases: Mapping[str, bytes | None])
 
 
 def _environment(environ: environment.Changes) -> dict[str, str | bytes | None]:
-    values: dict[str, str | bytes | None] = {**environ, **variable_digests.digests_of(environ)}
+    values: dict[str, str | bytes | None] = {**environ, **digests_of(environ)}
     return {name: value for name, value in values.items() if name not in SET_BY_THE_KERNEL}
 
 
@@ -132,3 +146,17 @@ def _generators(digests: Mapping[str, bytes], light: LightRecord) -> dict[str, l
         if name in digests:
             found[module] = list(GeneratorIdentity(digests[name], light.is_seeded(module)))
     return found
+
+
+def digests_of(variables: Mapping[str, str | None]) -> dict[str, bytes]:
+    """Return the digests that replace the values of some variables, among them all possible credentials."""
+    return {
+        name: slow_digest(name, value)
+        for name, value in variables.items()
+        if value
+        and (
+            _DIGESTED_NAME.search(name)
+            or _DIGESTED_VALUE.search(value)
+            or is_possible_credential(name, value)
+        )
+    }

@@ -9,7 +9,7 @@ from typing import Final
 
 from lakeshore import wire
 from lakeshore.cell_jobs.reuse.stale_files import LocalFiles, stale_files
-from lakeshore.cells.oversized_results import groups_of
+from lakeshore.cells.ending import groups_of
 from lakeshore.cells.parcel import PROGRESS_BAR
 from lakeshore.cells.request import Cell, GeneratorIdentity, VariableIdentity, cell_of
 from lakeshore.cells.settings import process_settings

@@ -1,4 +1,10 @@
-"""The values of a sweep, and the assignments in the cell's code that they replace."""
+"""The values of a sweep, and the assignments in the cell's code that they replace.
+
+Name the statements of earlier cells that belong in a swept cell.
+
+A job runs only the swept cell, so what an earlier cell has built from the value stays as it is. The kernel's
+inputs are searched by name. That only words a message, and never decides what a job runs.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +13,7 @@ import contextlib
 import dataclasses
 import itertools
 from collections.abc import Collection, Iterator, Sequence
+from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from IPython.core.error import UsageError
@@ -14,7 +21,7 @@ from IPython.core.error import UsageError
 from lakeshore.analysis.bytecode import globals_read
 from lakeshore.analysis.cell_names import timed_body
 from lakeshore.analysis.parsing import WORD, parse_source
-from lakeshore.analysis.scopes import as_module, bindings, loads
+from lakeshore.analysis.scopes import DEFINITIONS, as_module, bindings, loads
 from lakeshore.analysis.top_values import (
     Path,
     TopValue,
@@ -27,26 +34,26 @@ from lakeshore.analysis.top_values import (
 from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
-from lakeshore.base.text import nearest, one_line
+from lakeshore.base.text import nearest, one_line, some
 from lakeshore.cell_jobs.client import code as cell_code
 from lakeshore.cell_jobs.client.inputs import Inputs
-from lakeshore.cell_jobs.sweeps import advice, places
-from lakeshore.cell_jobs.sweeps.edits import Edit, adding_keyword, edited, end_of, replacing
+from lakeshore.cell_jobs.sweeps import places
 from lakeshore.cells.parameters import NOT_SMALL, small_value
 from lakeshore.cells.pickling.input_digests import input_digest
 from lakeshore.functions.arguments import read_calls
 from lakeshore.notebook.submit.source import FUTURES
 from lakeshore.notebook.tables import say
 
-MOST_JOBS: Final = 1000
+MOST_POINTS: Final = 1000
 JOB_LIMIT: Final = (
-    f"A cell can be swept over at most {MOST_JOBS:,} combinations. Use fewer values, or define a function "
+    f"A cell can be swept over at most {MOST_POINTS:,} combinations. Use fewer values, or define a function "
     "and sweep it with %%lakeshore submit --grid."
 )
 _LONGEST_LITERAL: Final = 1000
 _LABEL_CHARACTERS: Final = 60
 _LENT_PREFIX: Final = "_lakeshore_grid_"
 """Starts the name of a variable that carries a value which cannot be written into the cell's code."""
+_QUOTED_CHARACTERS: Final = 80
 
 
 class Value(NamedTuple):
@@ -113,7 +120,7 @@ class Grid:
     def _axis(self, path: Path, written: str, source: str) -> Axis:
         top = _assignment_of(path, self._tree)
         if top is None:
-            fix = advice.how_to_assign(self._shell, self._tree, path, written)
+            fix = how_to_assign(self._shell, self._tree, path, written)
             raise UsageError(
                 f"--grid {written}: a sweep can only replace a value that its cell assigns. {fix}"
             )
@@ -148,7 +155,7 @@ class Grid:
 
     def notes(self, read: Collection[str]) -> list[str]:
         """Return a warning for each value from which an earlier cell has built a `read` variable."""
-        notes = (advice.unswept_uses(self._shell, self._tree, axis.path, read) for axis in self.axes)
+        notes = (unswept_uses(self._shell, self._tree, axis.path, read) for axis in self.axes)
         return list(filter(None, notes))
 
     @contextlib.contextmanager
@@ -265,11 +272,16 @@ def _values_of(name: str, source: str, namespace: dict[str, Any]) -> list[Value]
 
     try:
         calls = read_calls(
-            lambda **_: None, [], [(name, source)], note=note, namespace=namespace, most_values=MOST_JOBS + 1
+            lambda **_: None,
+            [],
+            [(name, source)],
+            note=note,
+            namespace=namespace,
+            most_values=MOST_POINTS + 1,
         )
     except ValueError as error:
         raise UsageError(str(error)) from error
-    if len(calls) > MOST_JOBS:
+    if len(calls) > MOST_POINTS:
         raise UsageError(f"--grid {name} has too many values. {JOB_LIMIT}")
     values: dict[bytes, Value] = {}
     for number, call in enumerate(calls, 1):
@@ -325,3 +337,132 @@ def _with_innermost(shell: Any, text: str, inner: str) -> str:
         return inner
     replacement = _with_innermost(shell, shell.transform_cell(body.value), inner)
     return edited(text, [replacing(body, repr(replacement))])
+
+
+class Edit(NamedTuple):
+    """New text for the bytes from `start` to `end` of some code, each given as a line and a column."""
+
+    start: tuple[int, int]
+    end: tuple[int, int]
+    text: str
+
+
+def end_of(node: ast.expr | ast.stmt | ast.keyword) -> tuple[int, int]:
+    """Return the line and the column at which a node ends."""
+    return node.end_lineno or 0, node.end_col_offset or 0
+
+
+def replacing(node: ast.expr | ast.stmt, source: str) -> Edit:
+    """Return the edit that replaces an expression, and keeps the numbers of the later lines."""
+    breaks = "\n" * (end_of(node)[0] - node.lineno)
+    return Edit((node.lineno, node.col_offset), end_of(node), f"({source}{breaks})" if breaks else source)
+
+
+def adding_keyword(call: ast.Call, key: str, source: str) -> Edit:
+    """Return the edit that gives a call another keyword argument."""
+    if call.args and not call.keywords:
+        end = end_of(call.args[-1])
+        return Edit(end, end, f", {key}={source}")
+    line, column = end_of(call)
+    start = (call.keywords[0].lineno, call.keywords[0].col_offset) if call.keywords else (line, column - 1)
+    return Edit(start, start, f"{key}={source}, ")
+
+
+def edited(text: str, edits: list[Edit]) -> str:
+    """Return a text after some edits, which must not overlap."""
+    data = text.encode()
+    lines = data.split(b"\n")
+
+    def offset(line: int, column: int) -> int:
+        return sum(len(each) + 1 for each in lines[: line - 1]) + column
+
+    for edit in sorted(edits, reverse=True):
+        data = data[: offset(*edit.start)] + edit.text.encode() + data[offset(*edit.end) :]
+    return data.decode()
+
+
+class _Statement(NamedTuple):
+    """An unindented statement of a cell, and the execution count of that cell."""
+
+    cell: int
+    node: ast.stmt
+
+    def title(self) -> str:
+        """Return how a message names the statement, without showing a credential."""
+        source = ast.unparse(self.node)
+        if is_possible_credential("", source):
+            return f"line {self.node.lineno} of cell {self.cell}"
+        return f"`{one_line(source, _QUOTED_CHARACTERS)}` (cell {self.cell})"
+
+
+def how_to_assign(shell: Any, cell: ast.Module, path: Path, written: str) -> str:
+    """Return what to change in a cell that does not assign a path at its top."""
+    is_adjusted = any(_adjusts(statement, path) for statement in cell.body)
+    if path[0] in bindings(cell) and not is_adjusted:
+        return f"Assign `{written}` on an unindented line of its own, before the cell's first loop."
+    assignment, uses = _since_assignment(shell, path)
+    if assignment is None:
+        hint = nearest(name_of(path), [name_of(each.path) for each in top_values(cell)])
+        fix = f"Add the line `{written} = ...` at the top of this cell, and the statements that depend on it."
+        return f"{fix}{hint}"
+    known = set(map(ast.dump, cell.body))
+    titles = [each.title() for each in uses if ast.dump(each.node) not in known]
+    such_as = f", such as {some(titles)}" if titles else ""
+    return (
+        f"Move {assignment.title()} to the top of this cell, with the statements that depend on it{such_as}."
+    )
+
+
+def unswept_uses(shell: Any, cell: ast.Module, path: Path, read: Collection[str]) -> str | None:
+    """Return a warning if an earlier cell has used a path together with one of the `read` variables."""
+    namespace = shell.user_ns
+    data = {name for name in read if not issubclass(type(namespace.get(name)), ModuleType)} - {path[0]}
+    known = set(map(ast.dump, cell.body))
+    titles = [
+        each.title()
+        for each in _since_assignment(shell, path)[1]
+        if ast.dump(each.node) not in known and data & {*loads(each.node), *bindings(as_module(each.node))}
+    ]
+    if not titles:
+        return None
+    return (
+        f"the jobs do not repeat {some(titles)}, which used the notebook's own `{name_of(path)}`. Move a "
+        "statement into this cell if each job needs it"
+    )
+
+
+def _since_assignment(shell: Any, path: Path) -> tuple[_Statement | None, list[_Statement]]:
+    """Return the last statement that has assigned a path or its owner, and the later ones that name it."""
+    uses: dict[str, _Statement] = {}
+    for statement in _latest_first(shell, str(path[0])):
+        node = statement.node
+        assigned = (each.path for each in assigned_values(as_module(node)))
+        if any(starts_with(path, each) for each in assigned) and not _adjusts(node, path):
+            return statement, list(reversed(uses.values()))
+        if not isinstance(node, DEFINITIONS) and _reads(node, path):  # a function reads it when it is called
+            uses.setdefault(ast.dump(node), statement)
+    return None, list(reversed(uses.values()))
+
+
+def _adjusts(node: ast.stmt, path: Path) -> bool:
+    """Return whether a statement computes a path from its former value, as ``lr *= 2`` does."""
+    if isinstance(node, ast.AugAssign):
+        return path_of(node.target) == path
+    return any(each.path == path and _reads(each.node, path) for each in assigned_values(as_module(node)))
+
+
+def _reads(node: ast.AST, path: Path) -> bool:
+    """Return whether some code reads a path, a part of it, or the whole of its owner."""
+    found = path_of(node)
+    if found is None:
+        return any(_reads(child, path) for child in ast.iter_child_nodes(node))
+    is_stored = isinstance(getattr(node, "ctx", None), ast.Store)
+    return not is_stored and (starts_with(found, path) or starts_with(path, found))
+
+
+def _latest_first(shell: Any, word: str) -> Iterator[_Statement]:
+    """Yield the statements of the plain cells that contain a word."""
+    cells = shell.history_manager.input_hist_parsed
+    for count in reversed(range(len(cells))):
+        tree = parse_source(cells[count]) if word in cells[count] else None
+        yield from (_Statement(count, node) for node in reversed(tree.body if tree else ()))

@@ -27,10 +27,11 @@ from lakeshore.cells.bulks.columns import (
     Group,
     contents_of,
     divide,
+    exact_values,
     ids_of,
+    is_scalar,
     kinds_in,
 )
-from lakeshore.cells.bulks.scalars import exact_values, is_scalar
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.table import LONG_TUPLE
 

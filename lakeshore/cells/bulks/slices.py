@@ -24,8 +24,8 @@ from typing import Any, Final
 import xxhash
 
 from lakeshore.cells import arrays
+from lakeshore.cells.bulks.columns import STANDARD_SCALARS, have_known_zones
 from lakeshore.cells.bulks.reading import Bulk, Slice, is_named_tuple
-from lakeshore.cells.bulks.scalars import STANDARD_SCALARS, have_known_zones
 from lakeshore.cells.bulks.transfer import FOR_MARSHAL, BulkUnpickler, Loaded, load_bulk, pickler_for
 from lakeshore.cells.pickling import passes, set_order
 from lakeshore.cells.pickling.reductions import Call

@@ -11,9 +11,8 @@ from itertools import compress
 from typing import Any, Final, NamedTuple
 
 from lakeshore.cells.arrays import named_nans
-from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, ids_of, kinds_in
+from lakeshore.cells.bulks.columns import SETS, Group, contents_of, divide, ids_of, is_scalar, kinds_in
 from lakeshore.cells.bulks.reading import Bulk
-from lakeshore.cells.bulks.scalars import is_scalar
 from lakeshore.cells.pickling import passes, set_order
 from lakeshore.functions import windows
 

@@ -19,7 +19,7 @@ from lakeshore.base.integrations.imports import patched
 from lakeshore.base.patching import Patches, RunCode
 from lakeshore.base.text import some
 from lakeshore.cells.module_state import left_behind
-from lakeshore.cells.own_modules.left_over import left_over
+from lakeshore.cells.own_modules.repeated_imports import left_over
 from lakeshore.cells.pickling.picklers import can_pickle, digest_of
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.remembered_reads import RememberedReads

@@ -17,6 +17,12 @@ from lakeshore.cells.settings import arguments, loggers
 from lakeshore.errors import NotImportable
 
 _failures: Final[dict[str, BaseException]] = {}
+left_over: set[str] = set()
+"""The names of those that the running job cannot import, and has not used so far.
+
+A job is sent without the modules that it does not need, and the notebook may have changed its directory.
+A snapshot omits their data, which a new process could not restore.
+"""
 
 
 def _refuse_failed(name: str) -> None:

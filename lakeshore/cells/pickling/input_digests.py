@@ -18,8 +18,8 @@ from lakeshore.analysis.modules import names_installed_module
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations.features import Feature
 from lakeshore.cells import arrays
-from lakeshore.cells.bulks.scalars import is_scalar
-from lakeshore.cells.pickling.hashers import try_to_read
+from lakeshore.cells.bulks.columns import is_scalar
+from lakeshore.cells.pickling.changes import try_to_read
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 

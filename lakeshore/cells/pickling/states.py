@@ -19,7 +19,7 @@ from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
 from lakeshore.base.integrations import libraries
 from lakeshore.cells import arrays, rebuild, updates
-from lakeshore.cells.bulks.scalars import have_known_zones, is_scalar
+from lakeshore.cells.bulks.columns import have_known_zones, is_scalar
 from lakeshore.cells.clients import kinds
 from lakeshore.cells.pickling.picklers import CLASS_CACHES, Copy, Probe, can_pickle, probe
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, REPEATABLE_SETTERS

@@ -33,7 +33,7 @@ from lakeshore.cells import arrays, updates
 from lakeshore.cells.bulks.reading import is_named_tuple
 from lakeshore.cells.clients.kinds import CLIENTS
 from lakeshore.cells.pickling import passes
-from lakeshore.cells.pickling.hashers import NoHash, try_to_read
+from lakeshore.cells.pickling.changes import NoHash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe, VariablePickler, is_plain, runs_code_on_loading
 from lakeshore.cells.pickling.reducers import TRUSTED
 from lakeshore.cells.pickling.reductions import NEW_OBJECT, Call, Reduction, state_of

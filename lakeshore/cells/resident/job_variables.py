@@ -15,9 +15,8 @@ from lakeshore.cells.parcel import UPDATED_SETS, Parcel, Unpacked, unpack
 from lakeshore.cells.pickling.changes import Changes, Watch
 from lakeshore.cells.pickling.structures import Structures
 from lakeshore.cells.pickling.table import MISSING, Table
-from lakeshore.cells.resident.footprints import Footprint
 from lakeshore.cells.resident.group_parcels import Opener, apply_group, read_parcel, table_of
-from lakeshore.cells.resident.live_groups import LiveGroup, layout_of
+from lakeshore.cells.resident.live_groups import Footprint, LiveGroup, layout_of
 from lakeshore.cells.resident.live_objects import LiveObjects, Returned
 from lakeshore.cells.resident.mirror import result_serials
 from lakeshore.cells.resident.new_groups import GroupMaker, code_of

@@ -16,9 +16,16 @@ from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.changes import names_holding
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import referents
-from lakeshore.cells.resident.footprints import Footprint, Surveyor, storage_of, tensors_among
 from lakeshore.cells.resident.group_parcels import split_off
-from lakeshore.cells.resident.live_groups import LiveGroup, layout_of, pack_group
+from lakeshore.cells.resident.live_groups import (
+    Footprint,
+    LiveGroup,
+    Surveyor,
+    layout_of,
+    pack_group,
+    storage_of,
+    tensors_among,
+)
 from lakeshore.cells.resident.mirror import MOST_OBJECTS
 from lakeshore.cells.resident.split_results import Piece
 from lakeshore.wire.content import Split

@@ -19,12 +19,12 @@ from lakeshore.base.graphs import reached_from
 from lakeshore.cells import arrays
 from lakeshore.cells.bulks.columns import ids_of
 from lakeshore.cells.parcel import Packer
-from lakeshore.cells.pickling.hashers import NoHash, try_to_read
+from lakeshore.cells.pickling.changes import NoHash, try_to_read
 from lakeshore.cells.pickling.links import links_of
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.reachable import referents
-from lakeshore.cells.resident.footprints import Footprint, Surveyor
+from lakeshore.cells.resident.live_groups import Footprint, Surveyor
 from lakeshore.cells.resident.mirror import MOST_OBJECTS
 from lakeshore.cells.updates import (
     MANY_UPDATES,

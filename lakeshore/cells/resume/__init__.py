@@ -2,7 +2,7 @@
 
 ===============  ====================================================================================
 `rewrite`        Adds save points to a syntax tree, and the jumps that skip to one of them.
-`statements`     The part of that for one statement's expression. `places` has the records of both.
+`places`         The places at which that code can be saved, and the names that it uses.
 `flow`           What the rewritten code calls while it runs. `bodies` has its records.
 `entries`        The user's functions and scripts that a library starts.
 `loops`          Save points within one statement, such as between the items of a comprehension.

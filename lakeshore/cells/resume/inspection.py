@@ -28,8 +28,8 @@ from lakeshore.planes.content.store import ContentStore
 from lakeshore.planes.contract import Plane
 from lakeshore.wire.content import size_of
 from lakeshore.worker.reporting import checkpoints
-from lakeshore.worker.reporting.beginnings import BEGINNING
 from lakeshore.worker.reporting.positions import has_snapshot
+from lakeshore.worker.reporting.remembered import BEGINNING
 
 _CHASE_SECONDS: Final = 60.0
 """How long a reader keeps trying if each snapshot is replaced before it can be read."""

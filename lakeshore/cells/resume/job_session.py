@@ -20,8 +20,7 @@ from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
 from lakeshore.cells.resume.pace import SHARE, Pace
 from lakeshore.cells.resume.position import Position
 from lakeshore.cells.resume.process.sources import SourceReader, Sources
-from lakeshore.cells.resume.report import Report
-from lakeshore.cells.resume.session import ASPECTS, Session, all_aspects, described, ticking
+from lakeshore.cells.resume.session import ASPECTS, Report, Session, all_aspects, described, ticking
 from lakeshore.cells.resume.snapshots import Checkpoint, Snapshot, State
 from lakeshore.errors import ClaimLost
 from lakeshore.operations.stored import SavingReport, saving_frames

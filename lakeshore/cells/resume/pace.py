@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from lakeshore.cells.resume.nodes import MOST_DEPTH
+from lakeshore.cells.resume.places import MOST_DEPTH
 
 INTERVAL_SECONDS: Final = 60.0
 """The default for the least time between two snapshots, and before the first."""

@@ -17,13 +17,12 @@ from lakeshore.base.integrations import registry
 from lakeshore.base.integrations.facts import Role
 from lakeshore.cells import scripts
 from lakeshore.cells.ending import generated_in
-from lakeshore.cells.resume import contexts
+from lakeshore.cells.resume import flow
 from lakeshore.cells.resume.bodies import Activation, Point, where
 from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.loops.comprehensions import Comprehension, check_names
-from lakeshore.cells.resume.nodes import Slot
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
-from lakeshore.cells.resume.places import Place, Target
+from lakeshore.cells.resume.places import Place, Slot, Target
 from lakeshore.cells.resume.started import inside
 from lakeshore.cells.scripts import Script
 from lakeshore.wire.parcel_records import Kind
@@ -167,7 +166,7 @@ def _add_slot(position: Position, slot: Slot, value: Any, line: str) -> None:
     elif slot.kind == "loop":
         subject = f"{ITEMS} at {line}"
     elif slot.kind == "manager":
-        contexts.check(value, line)
+        flow.check(value, line)
         subject = f"the `with` block at {line}"
     elif slot.kind == "entry":
         value = value.saved()

@@ -8,22 +8,26 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from types import GeneratorType
 from typing import Any, Final, NoReturn
 
+from lakeshore.base.integrations.imports import patched
+from lakeshore.base.locks import RLock
 from lakeshore.base.patching import tolerating
 from lakeshore.base.text import first_line
 from lakeshore.base.threads import in_background
 from lakeshore.cells.pickling.table import without_collections
-from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Runner
+from lakeshore.cells.resume.aspects import LIBRARY_ASPECTS, Aspect, Rebuild, Runner
 from lakeshore.cells.resume.bodies import Point, where
 from lakeshore.cells.resume.databases import Databases
 from lakeshore.cells.resume.entries.calls import Entries
-from lakeshore.cells.resume.files.contents import FileContents
+from lakeshore.cells.resume.features import PATCHES, REDUCERS, Reducer
+from lakeshore.cells.resume.files.contents import FileContents, LogHandlers
 from lakeshore.cells.resume.files.handles import OpenFiles
-from lakeshore.cells.resume.files.log_handlers import LogHandlers
 from lakeshore.cells.resume.files.records import FileRecords
 from lakeshore.cells.resume.flow import Flow
 from lakeshore.cells.resume.frameworks.aspect import Frameworks
+from lakeshore.cells.resume.iterators import containers, frames, wrappers
 from lakeshore.cells.resume.journal.aspect import Journal
 from lakeshore.cells.resume.lossy import LossyPickles
 from lakeshore.cells.resume.modes import Modes
@@ -35,14 +39,44 @@ from lakeshore.cells.resume.process.caveats import Caveats
 from lakeshore.cells.resume.process.omissions import Omissions
 from lakeshore.cells.resume.process.surroundings import LibrarySettings, Surroundings
 from lakeshore.cells.resume.process.trackers import Trackers
-from lakeshore.cells.resume.reducers import Reducers
-from lakeshore.cells.resume.report import Report
 from lakeshore.cells.set_up.recorder import record_unseen
 from lakeshore.cells.settings.shown_warnings import keeping_shown
 from lakeshore.errors import ClaimLost, DispatchError
+from lakeshore.operations.stored import SavingReport
 from lakeshore.tracking import accesses
+from lakeshore.worker.children.crashes import crashes_in, has_finished_calls
 from lakeshore.worker.os_process import process_token
 from lakeshore.worker.sigterm_effects import watch
+
+_BY_TYPE: Final[dict[type, Reducer]] = {**containers.REDUCERS, **wrappers.REDUCERS}
+_OBSTACLE: Final = "obstacle"
+_NOTHING: Final = SavingReport(saved_at=None, line=None, obstacle=None, notes=[], remarks=[])
+
+
+class Reducers(Aspect):
+    """Saves the objects that pickles refuse or get wrong, wherever the cell keeps them."""
+
+    def watching(self) -> contextlib.AbstractContextManager[None]:
+        """Let the integrations record what cannot be read later."""
+        return patched(PATCHES)
+
+    def reduce(self, obj: Any) -> Rebuild | None:
+        """Return how to rebuild an object."""
+        kind = type(obj)
+        if kind is GeneratorType:
+            return frames.reduce_generator(obj, self.session.namespace)
+        if kind.__name__ == "generator":  # Cython has its own type
+            raise Obstacle(
+                f"the generator `{obj.__qualname__}` is compiled, and cannot be saved. Put its items in a "
+                "`list(...)`"
+            )
+        reduce = _BY_TYPE.get(kind) or REDUCERS.for_class(kind)
+        return None if reduce is None else reduce(obj)
+
+    def restore(self, objects: None) -> None:
+        """Free what loading has needed."""
+        containers.forget_listings()
+
 
 ASPECTS: Final[tuple[type[Aspect], ...]] = (
     Surroundings,
@@ -284,3 +318,64 @@ def ticking(*ticks: Callable[[], Any]) -> contextlib.AbstractContextManager[None
                     return
 
     return in_background(repeat, "lakeshore-snapshots")
+
+
+class Report:
+    """The content of a `SavingReport`, which `send` writes if it has changed. Any thread may use it."""
+
+    def __init__(self, sink: Runner, write: Callable[[SavingReport], object]) -> None:
+        self.saved_at: float | None = None
+        self.line: int | None = None
+        self.obstacle: str | None = None
+        self.notes: list[str] = []
+        self.remarks: list[str] = []
+        self._sink = sink
+        self._write = write
+        self._sent = _NOTHING
+        self._lock = RLock()
+
+    def note_restart(self) -> None:
+        """Record that the cell starts at its first line again, since it had not been saved."""
+        why = "it had no snapshot"
+        remembered = self._sink.remembered()
+        # With a journal, the cell has lost little, and the user need not remove the obstacle.
+        for value in () if any(map(has_finished_calls, remembered)) else remembered:
+            if type(value) is dict and _OBSTACLE in value:
+                why = f"it could not be saved: {value[_OBSTACLE]}"
+        self.notes.append(f"the cell started again from its first line, because {why}")
+
+    def note_crashes(self) -> None:
+        """Warn of the crashes of earlier attempts, which have not failed the job."""
+        for how in crashes_in(self._sink.remembered()):
+            note = f"the job ran again, because its process {how}"
+            if note not in self.notes:
+                self.notes.append(note)
+
+    def note_obstacle(self, obstacle: str) -> None:
+        """Report why the cell cannot be saved, also to the next attempt."""
+        if obstacle == self.obstacle:
+            return
+        self.obstacle = obstacle
+        if self.saved_at is None:
+            with contextlib.suppress(DispatchError):  # the next attempt then gives no reason
+                self._sink.remember({_OBSTACLE: obstacle})
+        self.send()
+
+    def send(self) -> None:
+        """Write the report, unless the notebook has it already."""
+        with self._lock:
+            report = self._current()
+            if report != self._sent:
+                self._sent = report
+                self._write(report)
+
+    def _current(self) -> SavingReport:
+        if self._sink.has_own_checkpoints:
+            return _NOTHING
+        return SavingReport(
+            saved_at=self.saved_at,
+            line=self.line,
+            obstacle=self.obstacle,
+            notes=list(self.notes),
+            remarks=list(self.remarks),
+        )

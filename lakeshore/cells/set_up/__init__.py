@@ -4,7 +4,7 @@ Both processes watch their top-level statements (`recorder`), and exchange the r
 
 - An **attribute** that the user's code assigns, as in ``Image.MAX_IMAGE_PIXELS = None``, travels by its
   present value, if that is plain data or code.
-- A top-level **call** that sets a library up (`effects`), as ``tqdm.pandas()`` does, is repeated once. It
+- A top-level **call** that sets a library up, as ``tqdm.pandas()`` does, is repeated once. It
   must have used no file, network or program, and its arguments must be plain data or code (`statements`).
 - Any other change is **named** in the other process, before the first statement that uses that library.
 """

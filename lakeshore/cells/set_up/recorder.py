@@ -29,11 +29,10 @@ from lakeshore.cells.clients import lending, standard
 from lakeshore.cells.resume.process.addresses import Address, address_of, is_same
 from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, ignoring_errors
 from lakeshore.cells.resume.rewrite import timed_magic
-from lakeshore.cells.set_up import effects, statements
+from lakeshore.cells.set_up import statements
 from lakeshore.cells.set_up.call_inputs import PackageValues
-from lakeshore.cells.set_up.effects import Probe
 from lakeshore.cells.set_up.record import current
-from lakeshore.cells.set_up.statements import Arguments, Part
+from lakeshore.cells.set_up.statements import Arguments, Part, Probe
 from lakeshore.cells.settings.base import RECORDERS, loaded_functions, used_names
 from lakeshore.functions.project.module_origins import recorded_origins
 from lakeshore.tracking import accesses, wrapped_calls
@@ -168,7 +167,7 @@ def _address_of(name: Dotted, code: Code) -> Address | None:
 def _assigned_by(codes: list[Code]) -> set[Address]:
     """Return the attributes of libraries that code may assign, and add them to `_assignable`."""
     found = (_address_of(name, each) for each in codes for name in each.effects.assigned)
-    addresses = {address for address in found if address is not None and effects.is_tracked(address)}
+    addresses = {address for address in found if address is not None and statements.is_tracked(address)}
     _assignable.update(addresses)
     return addresses
 
@@ -177,8 +176,8 @@ def _called_by(codes: list[Code]) -> set[Address]:
     """Return what the user's functions may call in libraries for its effect, and add it to `_callable`."""
     functions = (each for each in codes if not is_top_level(each.code))
     found = (_address_of(call.function, each) for each in functions for call in each.effects.calls)
-    tracked = (each for each in found if each is not None and each.steps and effects.is_tracked(each))
-    addresses = {each for each in tracked if effects.may_set_up(each, str(each.steps[-1]))}
+    tracked = (each for each in found if each is not None and each.steps and statements.is_tracked(each))
+    addresses = {each for each in tracked if statements.may_set_up(each, str(each.steps[-1]))}
     _callable.update(addresses)
     return addresses
 
@@ -258,7 +257,7 @@ class _Watch:
             for part in self._parts
             if part.statement is self._statement
             and part.subject.module in recorded_origins()
-            and (effects.is_setter(part.name or "") or self._probes[part.subject].patches_imports)
+            and (statements.is_setter(part.name or "") or self._probes[part.subject].patches_imports)
         }
         return {name: PackageValues(name, (each.code for each in self._reached)) for name in packages}
 
@@ -277,7 +276,7 @@ class _Watch:
             if not is_same(before, address.read()):
                 current.originals.setdefault(address, before)
         changed = {subject for subject, probe in self._unseen_probes.items() if probe.has_changed()}
-        called = {subject for subject in changed if effects.is_setter(str(subject.steps[-1]))}
+        called = {subject for subject in changed if statements.is_setter(str(subject.steps[-1]))}
         if called != changed:  # any use of a library may change the state near an ordinary function
             called |= _called_by(UserCode(self._own, math.inf).codes)
         for subject in changed:
@@ -287,7 +286,7 @@ class _Watch:
 
     def _name_missing(self, subjects: set[Address]) -> None:
         """Name what this process lacks of the libraries that the statement uses."""
-        seeded = [call.subject for call in current.calls if effects.is_seeding(call.subject)]
+        seeded = [call.subject for call in current.calls if statements.is_seeding(call.subject)]
         if not current.missing and not seeded:
             return
         packages = _packages_used_by(self._reached)
@@ -325,7 +324,7 @@ class _Watch:
             return any(statements.registrations_of(self._statement))
         return any(
             part.name is None
-            or effects.is_setter(part.name)
+            or statements.is_setter(part.name)
             or self._probes[part.subject].patches_imports
             or self._probes[part.subject].is_of_container
             or has_trait(part.subject.module, Trait.HAS_DEFAULT_DATABASE)
@@ -366,8 +365,8 @@ class _Watch:
             if package_of(subject.module) in self._package_values and not has_failed:
                 continue  # the package's own set-up call, which is repeated or named below, includes it
             probe = self._probes[subject]
-            is_unseen = effects.is_setter(str(subject.steps[-1])) and probe.is_opaque
-            if is_unseen or effects.is_seeding(subject) or probe.patches_imports or probe.has_changed():
+            is_unseen = statements.is_setter(str(subject.steps[-1])) and probe.is_opaque
+            if is_unseen or statements.is_seeding(subject) or probe.patches_imports or probe.has_changed():
                 self._omit(subject)
         if isinstance(statement, DEFINITIONS):
             calls = statements.registrations_of(statement)
@@ -387,7 +386,7 @@ class _Watch:
         elif probe.is_of_container:
             is_set_up = has_changed
         else:  # a call with a model or a graph acts on that object
-            is_set_up = effects.is_setter(part.name) and (probe.is_opaque or not arguments.has_data)
+            is_set_up = statements.is_setter(part.name) and (probe.is_opaque or not arguments.has_data)
         call = None
         # A call that was not repeated may have opened a connection, whose later use raises no audit event.
         omitted = {each.package for label, each in current.omissions.items() if label.startswith(_EFFECT)}

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from lakeshore.base.gpus import Assignment
 from lakeshore.base.gpus.assignment import SELECTORS, VARIABLES
 from lakeshore.base.own_programs import with_own_programs
-from lakeshore.cells.settings import environment, private_file
+from lakeshore.cells.settings import environment
 from lakeshore.cells.settings.environment import Changes
 from lakeshore.cells.settings.of_notebook import SET_BY_THE_KERNEL
 from lakeshore.planes.paths import has_files_of
@@ -56,7 +56,7 @@ def advice(names: list[str]) -> str:
 def for_child(data: bytes, file: str | None, *, is_automatic: bool) -> tuple[Changes, list[str]]:
     """Return what a child process must change, and notes. It starts each job with the same environment."""
     sent = unpacked(data)
-    local = private_file.read(file)
+    local = environment.read(file)
     wanted: Changes = {}
     if is_automatic and local["all"] is not None:  # another notebook may have started the worker
         if not _n_ranks():

@@ -3,6 +3,11 @@
 A setting is only read if its library is already loaded. Settings are sent to the job and back to the kernel.
 This module has those of Python itself, and integrations add theirs to `base.SETTINGS`.
 What the user's statements have changed in any other library is a setting too: see `lakeshore.cells.set_up`.
+
+Carries the values of an experiment's configuration, which a library keeps for the whole process.
+
+A job must never run with a default in place of such a value. One that cannot be stored therefore arrives as
+`WITHHELD`, and the integration raises `refusal` when the job reads it.
 """
 
 from __future__ import annotations
@@ -11,19 +16,26 @@ import contextlib
 import functools
 import importlib
 import warnings
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
+from lakeshore.base.credentials import is_possible_credential
 from lakeshore.base.integrations import libraries, registry
+from lakeshore.base.text import first_line
 from lakeshore.cells.generators import generators_of
 from lakeshore.cells.own_modules.repeated_imports import import_all as import_all
-from lakeshore.cells.settings import arguments, loggers, unread
+from lakeshore.cells.settings import arguments, loggers
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.errors import NotSupported
+from lakeshore.errors import NotSupported, TransportError
 
 SET_UP: Final = "set-up of libraries"
 """The name of the setting for what statements have changed in libraries. Without changes, it is absent."""
 _RECORD: Final = "lakeshore.cells.set_up.record"
+_errors: Final[dict[str, str]] = {}
+Stored = tuple[Any, ...]
+"""A value as a tuple of one item, or `WITHHELD`."""
+WITHHELD: Final[Stored] = ()
+_LARGEST_BYTES: Final = 64 * 1024
 
 
 def is_equal(first: Any, second: Any) -> bool:
@@ -150,7 +162,7 @@ def read(*, is_sent: bool = True) -> dict[str, Any]:
         if module is None or setting in unsupported:
             continue
         absent = [KeyError] if home == _RECORD else []
-        with unread.reading(setting.name), contextlib.suppress(*absent):
+        with reading_settings(setting.name), contextlib.suppress(*absent):
             values[setting.name] = setting.get(module)
     return values
 
@@ -186,3 +198,50 @@ def put(name: str, value: Any, *, is_sent: bool = True) -> None:
 def not_applied(name: str, error: Exception) -> str:
     """Return the note for a setting that raised an error."""
     return f"the {name} could not be applied ({type(error).__name__}: {error})"
+
+
+@contextlib.contextmanager
+def reading_settings(label: str) -> Iterator[None]:
+    """Record an error in the block for `take_notes`, and continue after the block."""
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001 - another version of the library may raise anything
+        _errors[label] = first_line(f"{type(error).__name__}: {error}", 200)
+    else:
+        _errors.pop(label, None)
+
+
+def read_each(library: str, readers: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:
+    """Return the results of those readers that succeed."""
+    values = {}
+    for name, read in readers.items():
+        with reading_settings(f"{library} setting {name!r}"):
+            values[name] = read()
+    return values
+
+
+def take_notes(here: str, there: str) -> list[str]:
+    """Return a note for each setting that could not be read since the last call."""
+    notes = [
+        f"the {label} could not be read in the {here} ({error}), so the {there} may have another value"
+        for label, error in _errors.items()
+    ]
+    _errors.clear()
+    return notes
+
+
+def stored(name: str, value: object) -> Stored:
+    """Return the form in which a named value is part of a setting."""
+    from lakeshore.functions.pickler import size_of  # `%load_ext lakeshore` must not wait for cloudpickle
+
+    is_small = type(value) in (bool, float, type(None)) or 0 < size_of(value) <= _LARGEST_BYTES
+    return (value,) if is_small and not is_possible_credential(name, value) else WITHHELD
+
+
+def refusal(subject: str) -> TransportError:
+    """Return the error for code that reads a value which was `WITHHELD`."""
+    return TransportError(
+        f"{subject} was not copied from the process that set it, because its value may be a credential, is "
+        "large, or cannot be pickled. Set it in the code that uses it, for example from an environment "
+        "variable."
+    )

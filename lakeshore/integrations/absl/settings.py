@@ -11,8 +11,7 @@ from typing import Any, Final
 from lakeshore.analysis.modules import is_users_module, names_installed_module
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.cells.settings.configurations import WITHHELD, Stored, refusal, stored
-from lakeshore.cells.settings.process_settings import import_all, is_equal
+from lakeshore.cells.settings.process_settings import WITHHELD, Stored, import_all, is_equal, refusal, stored
 
 _NAME: Final = "Abseil flags"
 _UNSET: Final = object()

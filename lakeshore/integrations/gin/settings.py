@@ -8,8 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.cells.settings.configurations import WITHHELD, Stored, refusal, stored
-from lakeshore.cells.settings.process_settings import is_equal
+from lakeshore.cells.settings.process_settings import WITHHELD, Stored, is_equal, refusal, stored
 
 _NAME: Final = "gin configuration"
 _SEQUENCES: Final = {"list": list, "tuple": tuple}

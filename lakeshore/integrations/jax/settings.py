@@ -6,7 +6,7 @@ import re
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
-from lakeshore.cells.settings import unread
+from lakeshore.cells.settings import process_settings
 from lakeshore.cells.settings.base import SETTINGS, Setting
 
 _OF_ONE_MACHINE: Final = re.compile(r"platform|visible_devices|_dir$|_path$|_to$")
@@ -34,7 +34,7 @@ def _portable_options(jax: Any) -> dict[str, Any]:
         if name in plain:
             options[name] = plain[name]
         elif name == "jax_default_device":
-            with unread.reading("default device of JAX"):
+            with process_settings.reading_settings("default device of JAX"):
                 options[name] = (value.platform, jax.devices(value.platform).index(value))
     return options
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from lakeshore.base.patching import Patches
 from lakeshore.worker.patches.wrappers import Function, around
-from lakeshore.worker.ranks import alone, member
+from lakeshore.worker.ranks import member
 
 _SET_UP: Final = {
     "torch": "call torch.distributed.init_process_group()",
@@ -26,7 +26,7 @@ def _begin(original: Function, callbacks: Any, /, *args: Any, **kwargs: Any) -> 
     backend = sys.modules["keras"].config.backend()
     if backend in _SET_UP and not _is_connected(backend, callbacks.model):
         fix = f"To use all ranks, {_SET_UP[backend]} before you create the model."
-        alone.refuse_unless_divided("Keras", fix)
+        member.refuse_unless_divided("Keras", fix)
     return original(callbacks, *args, **kwargs)
 
 

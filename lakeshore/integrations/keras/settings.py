@@ -3,7 +3,7 @@
 import collections
 from typing import Any, Final
 
-from lakeshore.cells.settings import unread
+from lakeshore.cells.settings import process_settings
 from lakeshore.cells.settings.base import SETTINGS, Setting
 
 _OPTIONS: Final = (
@@ -27,11 +27,11 @@ def _get_config(keras: Any) -> dict[str, Any]:
     }
     readers = {
         "backend": keras.config.backend,
-        "options": lambda: unread.read_each("Keras", options),
+        "options": lambda: process_settings.read_each("Keras", options),
         "policy": lambda: _policy_name(keras),
         "globals": lambda: {name: _global_state(keras).get_global_attribute(name) for name in _GLOBALS},
     }
-    return unread.read_each("Keras", readers)
+    return process_settings.read_each("Keras", readers)
 
 
 def _policy_name(keras: Any) -> str:

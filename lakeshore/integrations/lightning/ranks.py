@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from lakeshore.base.patching import Patches
 from lakeshore.worker.patches.wrappers import Function, around
-from lakeshore.worker.ranks import alone, member
+from lakeshore.worker.ranks import member
 
 _is_chosen: Final[weakref.WeakKeyDictionary[Any, bool]] = weakref.WeakKeyDictionary()
 """The connectors that this process has created, and whether the user has chosen their devices."""
@@ -64,13 +64,13 @@ def _check(name: str, connector: Any, *, is_training: bool) -> None:
     place = "" if connector in _is_chosen else " inside the submitted code,"
     fix = f'To use all ranks, create it{place} with devices={n_ranks} and strategy="ddp".'
     if is_parallel:
-        alone.refuse(subject, fix)
+        member.refuse(subject, fix)
     elif not is_training:
-        alone.note(subject, fix)
+        member.note(subject, fix)
     elif _is_chosen.get(connector):
-        alone.refuse_unless_divided(subject, fix)
+        member.refuse_unless_divided(subject, fix)
     else:
-        alone.refuse(subject, f"{fix} If each rank has its own work, pass devices=1.")
+        member.refuse(subject, f"{fix} If each rank has its own work, pass devices=1.")
 
 
 def _leave_ranks(package: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from lakeshore.cells.bulks.scalars import CONVERTERS
+from lakeshore.cells.bulks.columns import CONVERTERS
 
 
 def _converter_for(kind: type) -> Callable[[Any], object] | None:

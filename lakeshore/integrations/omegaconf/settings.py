@@ -7,8 +7,7 @@ from typing import Any, Final
 
 from lakeshore.base.integrations import libraries
 from lakeshore.cells.settings.base import SETTINGS, Setting
-from lakeshore.cells.settings.configurations import stored
-from lakeshore.cells.settings.process_settings import is_equal
+from lakeshore.cells.settings.process_settings import is_equal, stored
 
 _NAME: Final = "Hydra configuration"
 _HOME: Final = "hydra.core.hydra_config"

@@ -10,7 +10,7 @@ from lakeshore.cells import arrays
 from lakeshore.cells.pickling.links import LINKING
 from lakeshore.cells.pickling.reducers import REDUCERS, TRUSTED, Pickler
 from lakeshore.cells.pickling.reductions import with_state
-from lakeshore.integrations.pandas import twins, views
+from lakeshore.integrations.pandas import views
 from lakeshore.integrations.pandas.attributes import unlisted
 
 
@@ -29,10 +29,10 @@ def _reduce_data(table: Any, pickler: Pickler) -> Any:
         return table.copy().__reduce_ex__(5)
     if not views.copies_on_write():
         return views.reduce_table(table, pickler)
-    copy = twins.shallow_copy(table)
+    copy = views.shallow_copy(table)
     manager = copy._mgr
     manager.blocks = tuple(_copy_of_block(block, pickler) for block in manager.blocks)
-    return twins.reduction_of(copy)
+    return views.reduction_of(copy)
 
 
 def _copy_of_block(block: Any, pickler: Pickler) -> Any:

@@ -16,7 +16,7 @@ from lakeshore.base.integrations.facts import Needs
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.reductions import Call, state_of, with_state
 from lakeshore.cells.pickling.table import Table
-from lakeshore.integrations.pandas import twins
+from lakeshore.integrations.pandas import views
 from lakeshore.integrations.pandas.views import MEMORY, arrays_in, copies_on_write
 from lakeshore.kernel.saving.features import LEAN_REDUCERS, SCALARS, SINGLETONS
 from lakeshore.kernel.undo.features import FROZEN, WRITTEN_THROUGH
@@ -29,7 +29,7 @@ def _reduce_table(obj: Any, table: Table, copies: dict[Any, Any]) -> Any:
     if id(obj) not in copies:
         copies[id(obj)] = obj, _twin_of(obj)
     _, twin = copies[id(obj)]
-    reduced = twins.reduction_of(twin)
+    reduced = views.reduction_of(twin)
     is_usual = state_of(reduced).get("_mgr") is twin._mgr  # a subclass may have a pickle of its own
     is_lazy_copy = copies_on_write()
     for block, original in zip(twin._mgr.blocks, obj._mgr.blocks, strict=True):
@@ -47,7 +47,7 @@ def _reduce_table(obj: Any, table: Table, copies: dict[Any, Any]) -> Any:
 def _twin_of(obj: Any) -> Any:
     """Return a shallow copy of a table whose blocks are views."""
     cache = dict(vars(obj).get("_item_cache", {}))
-    twin = twins.shallow_copy(obj)
+    twin = views.shallow_copy(obj)
     vars(obj).get("_item_cache", {}).update(cache)  # the `copy` of pandas 2 clears it
     twin._mgr.blocks = tuple(map(_view_of, twin._mgr.blocks))
     twin._mgr.axes = list(obj._mgr.axes)  # tables share these objects, and with them their names

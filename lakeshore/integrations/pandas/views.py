@@ -4,6 +4,11 @@ Without copy-on-write, a table is pickled with its own arrays, so they are share
 A column also has a link to its frame, which it updates when it gets new values, and ``frame[label]`` returns
 the same column until the frame's *item cache* is cleared.
 See https://pandas.pydata.org/pandas-docs/version/2.2/user_guide/indexing.html#returning-a-view-versus-a-copy
+
+Copy and reduce a table whose class may be a subclass for which pandas has no instructions.
+
+pandas copies such a subclass as a plain table, and pickles none of its attributes:
+https://pandas.pydata.org/docs/development/extending.html#subclassing-pandas-data-structures
 """
 
 from __future__ import annotations
@@ -24,7 +29,6 @@ from lakeshore.cells.pickling.links import Link, Linking
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.reducers import Pickler
 from lakeshore.cells.pickling.reductions import Call, state_of, with_state
-from lakeshore.integrations.pandas import twins
 
 MEMORY: Final = {
     ("pandas.core.arrays._mixins", "NDArrayBackedExtensionArray"): ("_ndarray",),
@@ -57,7 +61,7 @@ def copies_on_write() -> bool:
 
 def reduce_table(table: Any, pickler: Pickler) -> Any:
     """Reduce a table to its own arrays. `NDFrame.copy` is avoided, since it clears the item cache."""
-    reduced = twins.reduction_of(table)
+    reduced = reduction_of(table)
     is_usual = state_of(reduced).get("_mgr") is table._mgr
     if not is_usual:  # a subclass has a pickle of its own
         return reduced
@@ -184,3 +188,32 @@ def _layout_of(array: Any) -> tuple[Any, ...]:
 
 COLUMNS: Final = Linking(_links_of_column, _unlink_column, _preserve_column)
 FRAMES: Final = Linking(_links_of_frame, _unlink_frame, _preserve_frame)
+
+
+def _base_if_bare(table: Any) -> Any:
+    """Return `DataFrame` or `Series` for a subclass of it that has no ``_constructor``, and else None."""
+    pandas = sys.modules["pandas"]
+    base = pandas.Series if isinstance(table, pandas.Series) else pandas.DataFrame
+    kind = type(table)
+    return base if kind is not base and kind._constructor is base._constructor else None
+
+
+def shallow_copy(table: Any) -> Any:
+    """Return a table of the same class that shares the memory of this one."""
+    if _base_if_bare(table) is None:
+        return table.copy(deep=False)
+    twin = object.__new__(type(table))
+    vars(twin).update(vars(table), _mgr=table._mgr.copy(deep=False))
+    return twin
+
+
+def reduction_of(table: Any) -> Any:
+    """Reduce a table, with the attributes of a bare subclass."""
+    reduced = table.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+    state = state_of(reduced)
+    base = _base_if_bare(table)
+    if base is None or state.get("_mgr") is not table._mgr:  # the class may have a pickle of its own
+        return reduced
+    # The attributes of pandas itself are caches, or are in the state under another name.
+    known = {*state, *dir(base), *base._internal_names_set, "_attrs"}
+    return with_state(reduced, {name: value for name, value in vars(table).items() if name not in known})

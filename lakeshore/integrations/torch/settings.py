@@ -7,7 +7,7 @@ import sys
 from typing import Any, Final
 
 from lakeshore.cells.generators import GLOBAL_GENERATORS, OBJECTS, Generator, derived_seed
-from lakeshore.cells.settings import unread
+from lakeshore.cells.settings import process_settings
 from lakeshore.cells.settings.base import RECORDERS, SETTINGS, Setting, used_names
 from lakeshore.integrations.torch.devices import backends, random_states
 from lakeshore.integrations.torch.devices.backends import CPU
@@ -41,7 +41,7 @@ def _get_settings(torch: Any) -> dict[str, Any]:
         "matmul": lambda: _matmul_precision(torch),
         "print": lambda: dict(vars(torch._tensor_str.PRINT_OPTS)),
     }
-    return unread.read_each("PyTorch", readers)
+    return process_settings.read_each("PyTorch", readers)
 
 
 def _matmul_precision(torch: Any) -> str | None:
@@ -104,7 +104,7 @@ def _get_flags(torch: Any) -> dict[str, Any]:
         "anomalies": lambda: tuple(_get_anomalies(torch)),
         "flushes": lambda: _is_flushing(torch),
     }
-    flags = unread.read_each("PyTorch", readers)
+    flags = process_settings.read_each("PyTorch", readers)
     for kernel in _ATTENTION_KERNELS:
         with contextlib.suppress(AttributeError):  # an older version
             flags[kernel] = getattr(torch.backends.cuda, f"{kernel}_sdp_enabled")()

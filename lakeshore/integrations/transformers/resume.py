@@ -3,21 +3,34 @@
 A resumed call gets ``resume_from_checkpoint``, with a folder that only tells the trainer its step. Trainer's
 own files would not be exact: they lack the running loss, the state of most callbacks, and the batch that was
 read ahead. The snapshot has all of that, and puts it back when the loop arrives at the step.
+
+Read and set the position of Trainer's loop, which it keeps in local variables.
+
+The position cannot be computed from the step, because the versions count differently. Before 4.52, the number
+of steps in an epoch is rounded down, although the loop makes the incomplete one. After a checkpoint within
+an epoch, older versions count the batches (before 4.57) and the updates (before 5.3) from zero again.
+Version 4.46 also counts the batches across epochs. See
+https://github.com/huggingface/transformers/blob/v4.47.1/src/transformers/trainer.py
 """
 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import dataclasses
 import inspect
 import math
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+import traceback
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
+from types import FrameType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.bytecode import local_names
+from lakeshore.analysis.function_copies import locals_of
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.patching import replaced
 from lakeshore.cells.resume.frameworks.aspect import add_training
@@ -32,7 +45,6 @@ from lakeshore.cells.resume.frameworks.training import (
 )
 from lakeshore.cells.resume.obstacles import Obstacle, require
 from lakeshore.context import run
-from lakeshore.integrations.transformers import loop
 from lakeshore.tracking import accesses
 
 _COUNTERS: Final = (
@@ -53,6 +65,8 @@ _NEEDS_IN_LOOP: Final = Needs(
 )
 _UNIQUE_ARGUMENTS: Final = ("logging_dir", "run_name")
 """The training arguments that may contain the time or the name of the host."""
+POSITION: Final = frozenset({"epoch", "steps_trained_in_current_epoch", "num_update_steps_per_epoch"})
+"""The variables that the loop has in every version since 4.46."""
 
 
 class Progress(NamedTuple):
@@ -110,7 +124,7 @@ class TransformersTraining(Training):
 
     def has_one_epoch(self) -> bool:
         """Return whether all steps are in one epoch. A stream of data counts as one epoch."""
-        return bool(loop.read()["num_update_steps_per_epoch"] >= self._trainer.state.max_steps)
+        return bool(read_position()["num_update_steps_per_epoch"] >= self._trainer.state.max_steps)
 
     def weights(self) -> list[Any]:
         """Return the model's tensors."""
@@ -130,7 +144,7 @@ class TransformersTraining(Training):
     def progress(self) -> Progress | LocalProgress:
         """Return the position of the loop."""
         require("transformers", _NEEDS_IN_LOOP, self._trainer)
-        variables = loop.read()
+        variables = read_position()
         if not variables:
             raise Obstacle(
                 "`Trainer.train` runs a loop that lakeshore does not know. Use its own checkpoints"
@@ -236,7 +250,7 @@ class TransformersTraining(Training):
 
     def _set_position(self) -> None:
         """Change the step that Trainer has just loaded, and from which it is about to derive its position."""
-        position = loop.GlobalStep(self._trainer.state.global_step)
+        position = GlobalStep(self._trainer.state.global_step)
         position.epoch = self._epoch
         position.step = self._step
         self._trainer.state.global_step = position
@@ -250,21 +264,21 @@ class TransformersTraining(Training):
 
     def _restore_loop(self) -> None:
         """Verify the position of the loop, and give it its local counters."""
-        variables = loop.read()
+        variables = read_position()
         self._n_batches = variables.get("steps_in_epoch", math.inf)
         is_too_far = variables.get("update_step", 0) > self._step
         is_other_loop = self._counters and "tr_loss" not in variables
         if variables.get("epoch") != self._epoch or is_too_far or is_other_loop:
             self.listener.session.start_again("this version of Trainer cannot continue at the saved step")
         if self._counters:
-            loop.write(self._counters)
+            write_position(self._counters)
         elif "tr_loss" in variables:
             self._derive_counters(variables)
 
     def _derive_counters(self, variables: dict[str, Any]) -> None:
         """Set the counts of batches, which the snapshots of lakeshore 0.3 and earlier lack."""
         if "steps_skipped" in variables:
-            loop.write({"step": variables["steps_skipped"] - 1, "steps_skipped": 0})
+            write_position({"step": variables["steps_skipped"] - 1, "steps_skipped": 0})
         is_uneven = self._n_batches % self._trainer.args.gradient_accumulation_steps != 0
         if "total_batched_samples" in variables and self._epoch and is_uneven:
             self.listener.session.start_again(
@@ -317,7 +331,7 @@ class TransformersTraining(Training):
         elif trainer.state is not self._state:  # the first epoch, also after `auto_find_batch_size` retries
             self._batches = None
             # The user may have passed a checkpoint.
-            variables = loop.read()
+            variables = read_position()
             n_skipped = variables.get("steps_trained_in_current_epoch", 0)
             self._epoch = variables.get("epoch", 0)
             self._step = n_skipped // trainer.args.gradient_accumulation_steps
@@ -340,7 +354,7 @@ class TransformersTraining(Training):
         saved = self.saved
         if saved is not None:
             update = self._counters.get("update_step", self._step)
-            if loop.read().get("update_step", update) < update:
+            if read_position().get("update_step", update) < update:
                 return [], None  # without batches, the loop only counts the update
             self._arrive()
         if self._batches is None:
@@ -396,3 +410,36 @@ def _is_connected(callback: object) -> bool:
 
 
 add_training("transformers.trainer", TransformersTraining)
+
+
+def _frame() -> FrameType | None:
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+    return next((frame for frame in frames if POSITION.issubset(local_names(frame.f_code))), None)
+
+
+def read_position() -> dict[str, Any]:
+    """Return the variables of the loop that has made the current call, or nothing if it is unknown."""
+    frame = _frame()
+    return {} if frame is None else locals_of(frame)
+
+
+def write_position(values: Mapping[str, Any]) -> None:
+    """Assign to variables of that loop."""
+    frame = _frame()
+    assert frame is not None
+    frame.f_locals.update(values)
+    if sys.version_info < (3, 13):  # https://peps.python.org/pep-0667/
+        ctypes.pythonapi.PyFrame_LocalsToFast(ctypes.py_object(frame), ctypes.c_int(0))
+
+
+class GlobalStep(int):
+    """A step that Trainer divides into `epoch` and `step`, whatever it takes for the length of an epoch."""
+
+    epoch = 0
+    step = 0
+
+    def __floordiv__(self, per_epoch: int) -> int:
+        return self.epoch
+
+    def __mod__(self, per_epoch: int) -> int:
+        return self.step

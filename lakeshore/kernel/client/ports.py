@@ -17,8 +17,7 @@ from lakeshore.kernel.host.ports import carry, dial_keeper
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import Dial, receive, send
-from lakeshore.planes.ssh.command import Ssh
-from lakeshore.planes.ssh.shared_login import call_hub
+from lakeshore.planes.ssh.command import Ssh, call_hub
 
 _MOST_CONNECTIONS: Final = 100
 """macOS allows a process 256 files. Also, on a host that shares our network, a port may lead to itself."""

@@ -5,35 +5,41 @@ The relay chooses the notebook's kernel, and forwards the front end's messages t
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import functools
+import html
 import os
 import platform
+import re
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, NoReturn
 
+from lakeshore.base.hub import address_of, hub_path
 from lakeshore.base.quiet import Quiet
 from lakeshore.base.text import plural
 from lakeshore.errors import LakeshoreError
-from lakeshore.kernel.client import handover, identity, vs_code
+from lakeshore.kernel.client import identity, vs_code
 from lakeshore.kernel.client.binding import Binding
+from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.line import Line
-from lakeshore.kernel.client.own_cells import OwnCells, commands_in
 from lakeshore.kernel.client.pages.extension import KIND, Extension
-from lakeshore.kernel.client.pages.history import History
-from lakeshore.kernel.client.pages.summary import Summaries
+from lakeshore.kernel.client.pages.history import History, Summaries
 from lakeshore.kernel.client.records import KernelRecord, forget_unused, records_of
 from lakeshore.kernel.client.sites import Site
 from lakeshore.kernel.messages import PROTOCOL, Message
 from lakeshore.kernel.moving.hint import hint_for
 from lakeshore.kernel.packets import Request, Status
 from lakeshore.kernel.senders import is_shell
+from lakeshore.kernel.undo.command import command_in
 
 _INTERRUPT_DELAY: Final = 0.3
 """jupyter_client interrupts a kernel just before each shutdown, which must not stop the training."""
@@ -44,6 +50,9 @@ _REATTACHED: Final = (
     "lakeshore: this notebook was reattached to its earlier kernel{busy}. To see the output that you have "
     "missed, run `%lakeshore kernel output`. To start empty, restart the kernel."
 )
+_COMMAND: Final = re.compile(r"%lakeshore\s+(kernel\b.*)")
+_PROXIED: Final = re.compile(r"\S*/proxy/\d+/")
+_IGNORED: Final = re.compile(r"|#.*|%load_ext\s+lakeshore")
 
 
 class Relay:
@@ -101,14 +110,14 @@ class Relay:
 
     def _earlier(self, is_meant: Callable[[KernelRecord], bool]) -> KernelRecord | None:
         records = records_of(self._site.spec)
-        return next((each for each in records if is_meant(each) and not handover.is_open(each)), None)
+        return next((each for each in records if is_meant(each) and not identity.is_open(each)), None)
 
     def _own_kernel(self) -> KernelRecord | None:
         return None if self._notebook is None else self._earlier(self._notebook.owns)
 
     def _bind(self, record: KernelRecord | None) -> None:
         """Use an earlier kernel, or a new one."""
-        lock = None if record is None else handover.take(record)
+        lock = None if record is None else identity.take(record)
         while record is None or lock is None:
             record = KernelRecord(self._site.spec.name, self._site.spec.host)
             lock = record.lock()
@@ -119,7 +128,7 @@ class Relay:
         record.first_number = self._number
         self._claim(record)
         self.binding = Binding(Line(self._front, self._site, record, self._count), lock, self._tasks)
-        handover.publish(record, self._front.connection_file)
+        identity.publish(record, self._front.connection_file)
         self._greet()
 
     def _greet(self) -> None:
@@ -208,7 +217,7 @@ class Relay:
         elif not record.sources and self._notebook:
             others = filter(self._notebook.may_own, records_of(self._site.spec))
             if other := next(others, None):
-                first = "close it where it is open, and " if handover.is_open(other) else ""
+                first = "close it where it is open, and " if identity.is_open(other) else ""
                 self._offers.append(
                     f"lakeshore: this kernel is empty. To use the earlier kernel of a notebook named "
                     f"{Path(other.notebook or '').name} instead, {first}run "
@@ -439,3 +448,108 @@ class BusySign:
                 cell = Message.new("shell", "execute_request")  # Jupyter Server ignores most other parents
                 line.front.send(cell.status("busy" if is_busy else "idle"))
             self._is_shown = is_busy
+
+
+def commands_in(code: str) -> list[str]:
+    """Return the lines of the magics in a cell that has nothing else, unless they need the kernel."""
+    command = command_in(code)
+    if "%lakeshore" not in code or (command is not None and command.is_of_history):
+        return []
+    lines = [line.strip() for line in code.splitlines()]
+    matches = [_COMMAND.fullmatch(line) for line in lines if not _IGNORED.fullmatch(line)]
+    return [match[1] for match in matches if match] if all(matches) else []
+
+
+@dataclass
+class OwnCells:
+    """Runs the commands for one relay."""
+
+    _front: FrontEnd
+    _binding: Callable[[], Binding]
+    _switch_to: Callable[[KernelRecord], Awaitable[None]]
+    _needs_kernel: bool = False
+
+    async def run(self, lines: list[str], cell: Waiting) -> None:
+        """Run the commands of a cell. Answer it, unless they raise an error or need the kernel too."""
+        self._needs_kernel = False
+        self._front.send(cell.request.status("busy"))
+        for line in lines:
+            for output in await self._outputs(line, cell):
+                content = {name: value for name, value in output.items() if name != "output_type"}
+                await self._front.send_slowly(
+                    Message.new("iopub", output["output_type"], cell.request, **content)
+                )
+        if not self._needs_kernel:
+            self._front.send(*cell.success())
+
+    async def _outputs(self, line: str, cell: Waiting) -> list[dict[str, Any]]:
+        options = await asyncio.to_thread(_parse, line)
+        from lakeshore.kernel.client.magic import outputs_of, printed
+        from lakeshore.kernel.client.restoring import Restoration
+
+        binding = self._binding()
+        if isinstance(options, str):
+            return [printed(options)]
+        if options.action == "restore":
+            restoration = Restoration(binding.line, cell, options.force)
+            text = await restoration.run(options.kernel, self._switch_to)
+            self._needs_kernel = restoration.has_copied
+            return [printed(f"lakeshore: {text}")]
+        if options.action == "fetch":
+            if binding.files is None:
+                return [printed("lakeshore: this kernel's files are already on this machine")]
+            await binding.files.fetch(cell, options.paths)
+            return []
+        if options.action == "forward":
+            return [_with_link(text) for text in _forward(binding, options)]
+        if options.action == "stop" and options.kernel is None:  # it may be the last cell of a Run All
+            binding.line.order("close")
+            return [printed("lakeshore: the kernel will be saved and stopped, unless another cell follows")]
+        return await errand(self._front, lambda: list(outputs_of(options, binding.record)))
+
+
+def _forward(binding: Binding, options: argparse.Namespace) -> list[str]:
+    if binding.ports is None and not hub_path():
+        return ["this kernel's ports are already on this machine"]
+    if binding.ports is None:
+        port = options.port or "PORT"
+        return [f"port {port} of the kernel needs no forwarding, and is at {address_of(port)}"]
+    if options.stop:
+        binding.ports.stop(options.port)
+    elif options.port is not None:
+        binding.ports.forward(options.port)
+    return binding.ports.describe() or ["no port is forwarded"]
+
+
+def _with_link(text: str) -> dict[str, Any]:
+    """Return a sentence as an output. JupyterLab would not make a link of a path on the hub."""
+    from lakeshore.kernel.client.magic import printed
+
+    if not _PROXIED.search(text):
+        return printed(f"lakeshore: {text}")
+    if find_spec("jupyter_server_proxy") is None:  # the server may have another environment
+        text += (
+            ". The link needs jupyter-server-proxy, which is missing from this Python environment. If the "
+            "link does not work, ask the hub's administrator to install that package for Jupyter"
+        )
+    markup = _PROXIED.sub(r'<a href="\g<0>" target="_blank" rel="noopener">\g<0></a>', html.escape(text))
+    data = {"text/plain": f"lakeshore: {text}", "text/html": f"lakeshore: {markup}"}
+    return {"output_type": "display_data", "data": data, "metadata": {}}
+
+
+def _parse(line: str) -> argparse.Namespace | str:
+    """Return the arguments of a magic, or its help. IPython takes a while to import."""
+    from IPython.core.error import UsageError
+
+    from lakeshore.magics.commands import parse_line
+    from lakeshore.notebook.arguments import HelpWanted
+
+    def evaluate(text: str) -> NoReturn:
+        raise NameError(f"%lakeshore kernel does not run in the kernel, so it cannot use {text}")
+
+    try:
+        return parse_line(line, None, evaluate)[1]
+    except HelpWanted as text:
+        return str(text)
+    except UsageError as error:
+        raise ValueError(str(error)) from None

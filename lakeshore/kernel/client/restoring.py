@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from lakeshore.base.text import plural, size, timestamp
-from lakeshore.kernel.client import handover
+from lakeshore.kernel.client import identity
 from lakeshore.kernel.client.attendant import Attendant
 from lakeshore.kernel.client.commands import find
 from lakeshore.kernel.client.errands import errand
@@ -50,7 +50,7 @@ class Restoration:
             return await self._from_own(int(kept[1]) if kept else None)
         if (other.spec, other.host) != (own.spec, own.host):
             return await self._from_other(other)
-        if handover.is_open(other):
+        if identity.is_open(other):
             raise ValueError(f"kernel {other.id} is in use. Shut it down in its notebook, and try again.")
         await switch_to(other)
         return f"this notebook now uses kernel {other.id}"

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from lakeshore.kernel.cell_reference import FIELD, CellReference
 from lakeshore.kernel.messages import Message
-from lakeshore.kernel.text.bundles import text_of_bundle
+from lakeshore.kernel.text.markup import text_of_bundle
 from lakeshore.kernel.text.widgets import Widgets, widget_of
 
 Json = dict[str, Any]

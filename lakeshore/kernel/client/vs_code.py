@@ -22,8 +22,7 @@ from typing import Final, NamedTuple
 import psutil
 
 from lakeshore.kernel.client.front_end import Waiting
-from lakeshore.kernel.client.handover import is_open
-from lakeshore.kernel.client.identity import Notebook
+from lakeshore.kernel.client.identity import Notebook, is_open
 from lakeshore.kernel.client.line import Line
 from lakeshore.kernel.client.records import KernelRecord, records_of
 from lakeshore.kernel.client.specs import Spec

@@ -14,9 +14,8 @@ from typing import Any, Final
 
 from lakeshore.base import posix
 from lakeshore.ids import new_id
-from lakeshore.kernel.files.channel import serve
+from lakeshore.kernel.files.channel import IN_USE, UNSEEN, Change, Demand, Offer, serve
 from lakeshore.kernel.files.pruning import prune_host, read_index, without_pruning
-from lakeshore.kernel.files.records import IN_USE, UNSEEN, Change, Demand, Offer
 from lakeshore.kernel.files.writers import Writers, main_file_of
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.planes.place import short_id
@@ -28,7 +27,7 @@ from lakeshore.shipping.kernel_guard import INDEX, Index, is_placeholder, is_wit
 from lakeshore.shipping.manifest import content_name
 from lakeshore.shipping.placed_files import Copy, adopt_written, create_placeholder
 from lakeshore.shipping.returned import ABSENT, free_name, state_of
-from lakeshore.shipping.spelling_links import remove_spelling_links
+from lakeshore.shipping.spellings import remove_spelling_links
 from lakeshore.shipping.written_files import is_reported, scan_folder
 from lakeshore.worker.os_process import NOTEBOOK_FOLDERS
 

@@ -1,10 +1,11 @@
-"""How a dock reaches a keeper: through a private socket or, on a compute node, through a TLS gate."""
+"""How a dock reaches a keeper: through a socket, or through requests in the kernel's directory."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import time
+from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -13,6 +14,7 @@ from lakeshore import settings
 from lakeshore.base.posix import is_private
 from lakeshore.kernel.host.record_file import read_records, write_records
 from lakeshore.kernel.options import KernelFolder
+from lakeshore.kernel.packets import Request
 from lakeshore.planes.place import is_this_machine, machine_id
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -67,3 +69,20 @@ def runs_elsewhere(folder: KernelFolder) -> bool:
         if address is not None and not is_this_machine(address.machine):
             return time.time() < folder.address.stat().st_mtime + _SILENT_SECONDS
     return False
+
+
+def put(folder: KernelFolder, request: Request) -> None:
+    """Store a request, or raise `OSError`. What the user types into a prompt or a widget is dropped."""
+    if request.message.kind not in ("input_reply", "comm_msg"):
+        folder.create()
+        write_records(folder.inbox / f"{request.serial:020}", [request])
+
+
+def read(folder: KernelFolder, *, removes: bool) -> Iterator[Request]:
+    """Yield the requests in their order. With `removes`, each is deleted after it has been handled."""
+    for path in sorted(folder.inbox.glob("[0-9]*")):
+        for record in read_records(path):
+            yield Request(*record)
+        if removes:
+            with contextlib.suppress(OSError):
+                path.unlink()

@@ -10,9 +10,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from lakeshore.kernel.host.journal import LIMIT_BYTES, Journal
+from lakeshore.kernel.host.journal import LIMIT_BYTES, Journal, answer
 from lakeshore.kernel.host.ports import carry
-from lakeshore.kernel.host.recall import answer
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.packets import (
     NOTES,

@@ -12,12 +12,11 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from lakeshore.kernel.host import inbox, recovery
+from lakeshore.kernel.host import address, recovery
 from lakeshore.kernel.host.address import Streams
-from lakeshore.kernel.host.journal import Journal
+from lakeshore.kernel.host.journal import Journal, answer
 from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.host.ports import dial_keeper
-from lakeshore.kernel.host.recall import answer
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import (
     Hello,
@@ -107,14 +106,14 @@ class Dock:
             self._pause = _FIRST_PAUSE
             self._received = packet.serial
             try:
-                inbox.put(self._folder, packet)
+                address.put(self._folder, packet)
             except OSError as error:
                 reason = f"{self._folder.path} cannot be written to ({error.strerror})"
                 send(self._to_relay, Refusal(packet.serial, reason))
         if not isinstance(packet, Hello | Ping | Recall):
             return
         # A hidden keeper moves cells from the inbox to the ledger and the journal, so read in that order.
-        stored = [request for request in inbox.read(self._folder, removes=False) if request.is_cell]
+        stored = [request for request in address.read(self._folder, removes=False) if request.is_cell]
         ledger = CellLedger(self._folder.ledger)
         self._send_journal()
         if isinstance(packet, Recall):

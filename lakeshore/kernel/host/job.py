@@ -15,8 +15,8 @@ from lakeshore.base import posix
 from lakeshore.context import run
 from lakeshore.kernel.host import expiry, saves_link
 from lakeshore.kernel.host.address import BEAT_SECONDS
+from lakeshore.kernel.host.kernel_process import Variables
 from lakeshore.kernel.host.ledger import CellLedger
-from lakeshore.kernel.host.variables import Variables
 from lakeshore.kernel.options import KernelFolder, KernelOptions
 from lakeshore.worker.sigterm_effects import watch
 

@@ -11,29 +11,30 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from lakeshore.base.text import duration
 from lakeshore.errors import DispatchError
-from lakeshore.kernel.host import expiry, inbox, recovery, trial
+from lakeshore.kernel.host import address, expiry, recovery
 from lakeshore.kernel.host.address import Address
 from lakeshore.kernel.host.attachment import Attachment
-from lakeshore.kernel.host.idleness import Idleness, stay_text
 from lakeshore.kernel.host.journal import Journal
-from lakeshore.kernel.host.kernel_process import KernelProcess
+from lakeshore.kernel.host.kernel_process import KernelProcess, Variables
 from lakeshore.kernel.host.ledger import CellLedger
-from lakeshore.kernel.host.life import Life
+from lakeshore.kernel.host.life import Idleness, Life, stay_text
 from lakeshore.kernel.host.recovery import Death
 from lakeshore.kernel.host.traffic import LOSS, Traffic
-from lakeshore.kernel.host.variables import Variables
 from lakeshore.kernel.options import INCOMING, ORIGIN, KernelFolder, KernelOptions
 from lakeshore.kernel.packets import ORDERS, Hello, Recalled, Request, Start, Status, packed, values
-from lakeshore.kernel.saving import kept, scratch
+from lakeshore.kernel.saving import history, scratch
 from lakeshore.kernel.saving.head import Save, latest
 from lakeshore.kernel.saving.history import History
 from lakeshore.kernel.senders import is_shell
+from lakeshore.metrics.memory import free_memory
 from lakeshore.version import __version__
+from lakeshore.worker.outcome import how_ended
 
 _TICK_SECONDS: Final = 0.2
 _LAST_SECONDS: Final = 2.0
@@ -48,6 +49,11 @@ _NO_RECORDS: Final = (
     "the kernel has ended, and its list of cells is gone, because its disk was full or its files were "
     "deleted. The effects of all cells since its last save are lost"
 )
+_POLL_SECONDS: Final = 0.05
+_LONGEST_SECONDS: Final = 1800.0
+_SPARE_BYTES: Final = 512 << 20
+_SPARE_SHARE: Final = 0.25
+"""The part of the free memory that the second process must leave."""
 
 
 class Keeper:
@@ -324,7 +330,7 @@ class Keeper:
 
     def _read_inbox(self) -> None:
         with contextlib.suppress(OSError):  # an outage of a network file system must not end the kernel
-            for request in inbox.read(self._folder, removes=True):
+            for request in address.read(self._folder, removes=True):
                 self._on_request(request)
 
     def _on_request(self, request: Request) -> None:
@@ -412,7 +418,7 @@ class Keeper:
             if saved_at == INCOMING:
                 self._folder.incoming.rename(self._folder.saves(variables))
             else:
-                kept.copy(self._folder.kept(saved_at), self._folder.saves(variables))
+                history.copy(self._folder.kept(saved_at), self._folder.saves(variables))
         except OSError:
             self._facts.loss = "the kept save could not be copied. Free some disk space, and try again."
             return
@@ -489,7 +495,7 @@ class Keeper:
             return
         losses = self._known_losses(life)
         if not losses and life.save is not None:
-            losses = await trial.failures(
+            losses = await failures_of_trial(
                 self._options, self._variables.of_process(self._saves), life.start, self._private / "trial"
             )
             losses |= self._known_losses(life)
@@ -515,3 +521,38 @@ class Keeper:
             for file in () if self._is_deposed else (self._ledger.file, self._journal.file):
                 file.repair()
             await asyncio.to_thread(self._ledger.file.sync)
+
+
+async def failures_of_trial(
+    options: KernelOptions, variables: dict[str, str], start: Start, socket: Path
+) -> dict[str, str]:
+    """Return what the newest save would fail to restore, with the reasons."""
+    report: asyncio.Future[dict[str, str]] = asyncio.get_running_loop().create_future()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            async for verb, *arguments in values(reader):
+                if verb == "tried":
+                    report.set_result(*arguments)
+                # Only "start" has a result. Without a host, the process leaves the kernel's files alone.
+                writer.write(packed([asdict(replace(options, host=None)), start._replace(is_trial=True)]))
+
+    spare_bytes = max(_SPARE_BYTES, _SPARE_SHARE * free_memory())
+    deadline = time.monotonic() + _LONGEST_SECONDS
+    with contextlib.closing(await asyncio.start_unix_server(serve, socket)):
+        process = KernelProcess(options, variables, socket, lambda message: None)
+        ended = asyncio.create_task(process.wait())
+        try:
+            while not report.done():
+                if ended.done():
+                    how = how_ended(ended.result(), process.memory_kills)
+                    return {"the variables": f"a process that was loading their save {how}"}
+                if free_memory() < spare_bytes:
+                    return {"the variables": "there is not enough free memory to check that their save loads"}
+                if time.monotonic() > deadline:
+                    return {"the variables": f"their save did not load within {duration(_LONGEST_SECONDS)}"}
+                await asyncio.sleep(_POLL_SECONDS)
+            return report.result()
+        finally:
+            process.signal(signal.SIGKILL)  # its finalizers would complete files that the kernel has open
+            await ended

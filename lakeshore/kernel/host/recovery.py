@@ -6,7 +6,7 @@ import re
 from typing import Final, NamedTuple
 
 from lakeshore import settings
-from lakeshore.agent.slurm import endings
+from lakeshore.agent.slurm import commands
 from lakeshore.base.text import timestamp
 from lakeshore.kernel.host.ledger import Cell, CellLedger
 from lakeshore.kernel.packets import Saving
@@ -46,13 +46,13 @@ def worker_lost() -> str:
 def explained(cause: str | None) -> Death:
     """Return the death with a stored cause, or with SLURM's reason in place of `worker_lost`."""
     found = re.fullmatch(rf"{_WORKER_LOST} \(SLURM job (\w+)\)", cause or "")
-    reason = endings.reason_of(found[1]) if found else None
+    reason = commands.reason_of(found[1]) if found else None
     return Death(_KILLED + reason if reason else cause)
 
 
 def stopped() -> Death:
     """Return the death of a process that is leaving in order."""
-    reason = endings.reason_of(settings.allocation())
+    reason = commands.reason_of(settings.allocation())
     return Death(reason and _STOPPED + reason)
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.kernel.host import expiry, inbox, recovery
+from lakeshore.kernel.host import address, expiry, recovery
 from lakeshore.kernel.host.address import Address, runs_elsewhere
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.ledger import CellLedger
@@ -53,7 +53,7 @@ def _survey(folder: KernelFolder) -> Survey:
         saved_bytes = 0 if head is None else index_of(head).size_bytes
     return Survey(
         size_bytes=bytes_in(folder.path) + bytes_in(folder.link) + sent_bytes(folder.path),
-        n_cells=len(ledger.unfinished()) + sum(each.is_cell for each in inbox.read(folder, removes=False)),
+        n_cells=len(ledger.unfinished()) + sum(each.is_cell for each in address.read(folder, removes=False)),
         n_unsaved=len(recovery.unsaved(ledger, save)),
         saved_at=None if save is None else save.saved_at,
         missing={} if save is None else save.missing,
@@ -95,7 +95,7 @@ def _stop(folder: KernelFolder) -> bool:
     """Ask the keeper to end, and return whether there is one."""
     has_keeper = _has_keeper(folder)
     if has_keeper:
-        inbox.put(folder, Request(Message.new(ORDERS, "stop")))
+        address.put(folder, Request(Message.new(ORDERS, "stop")))
     return has_keeper
 
 

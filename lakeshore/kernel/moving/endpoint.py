@@ -13,7 +13,7 @@ from lakeshore.kernel.files.channel import serve
 from lakeshore.kernel.host import saves_link
 from lakeshore.kernel.host.ledger import CellLedger
 from lakeshore.kernel.options import ORIGIN, KernelFolder, origin_of
-from lakeshore.kernel.saving import completed, kept
+from lakeshore.kernel.saving import completed, history
 from lakeshore.kernel.saving.head import Save, heads, write_head
 from lakeshore.kernel.saving.index import Damaged, content_of, index_of, read_piece, write_piece
 from lakeshore.kernel.saving.pythons import python_of
@@ -75,7 +75,7 @@ class Endpoint:
             with contextlib.suppress(OSError):  # its kernel may be deleting them
                 for name in content.names().keys() & names:
                     if not self._incoming.has(name) and content.has(name):
-                        kept.link(str(content.path / name), str(self._incoming.path / name))
+                        history.link(str(content.path / name), str(self._incoming.path / name))
         has = self._incoming.is_sound if sys.platform == "darwin" else self._incoming.has  # see `content_of`
         lacking = [name for name in names if not has(name)]
         needed = sum(map(size_of, lacking))

@@ -10,7 +10,7 @@ import time
 from typing import Any, Final
 
 from lakeshore import settings
-from lakeshore.agent.slurm import endings
+from lakeshore.agent.slurm import commands
 from lakeshore.base.patching import Patches
 from lakeshore.base.processes import exemptions, tree
 from lakeshore.kernel.process.keeper_link import KeeperLink
@@ -51,7 +51,7 @@ def _system(original: Function, command: Any) -> Any:
 
 def terminate_at_time_limit() -> None:
     """Give the programs the SIGTERM that they would get in a batch job, once the limit has almost come."""
-    if watch.is_suspected() or endings.LAST_CALL not in endings.log_of(settings.allocation()):
+    if watch.is_suspected() or commands.LAST_CALL not in commands.log_of(settings.allocation()):
         return
     watch.note_signal()
     shells = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import gc
 import signal
@@ -9,12 +10,16 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator
-from types import FrameType
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import FrameType, ModuleType
 from typing import Any, Final, TypeVar
 
 from ipykernel.iostream import OutStream
 
+from lakeshore.analysis import bytecode
+from lakeshore.analysis.modules import is_users_module
+from lakeshore.analysis.primitives import ATOMS
+from lakeshore.base.integrations import libraries
 from lakeshore.base.posix import handling_signals
 from lakeshore.base.text import duration, size
 from lakeshore.cells import generators
@@ -22,15 +27,14 @@ from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.picklers import VariablePickler
 from lakeshore.cells.pickling.table import without_collections
 from lakeshore.cells.resume.obstacles import Obstacle
+from lakeshore.cells.resume.process.user_code import Code, UserCode, home_of, is_users, layers_of
 from lakeshore.cells.resume.session import described, ticking
 from lakeshore.cells.settings.shown_warnings import keeping_shown
-from lakeshore.kernel.saving import background
 from lakeshore.kernel.saving.store import Store
 from lakeshore.metrics.memory import free_memory
 from lakeshore.tracking import accesses
 
 T = TypeVar("T")
-
 _CHECK_SECONDS: Final = 0.002
 _MEMORY_SECONDS: Final = 0.1
 _SPARE_BYTES: Final = 128 << 20
@@ -39,6 +43,9 @@ _SLOW_SECONDS: Final = 0.2
 """After this long without a step, an object's own code is interrupted if the save must give way."""
 _STUCK_SECONDS: Final = 120.0
 """After this long without a step, the value counts as one that cannot be pickled."""
+TIMER: Final = "an asyncio timer"
+_OF_THE_KERNEL: Final = ("ipykernel.", "lakeshore.", "zmq.", "asyncio.futures")
+"""The modules of the callbacks that are not the user's. The last one wakes a task from `asyncio.sleep`."""
 
 
 class _Abandoned(BaseException):
@@ -130,12 +137,12 @@ class Attempt:
 @contextlib.contextmanager
 def keeping_random_states() -> Iterator[None]:
     """Undo the draws of a ``__getstate__``, unless they may be those of another thread."""
-    before = {} if background.frames() else generators.states()
+    before = {} if background_frames() else generators.states()
     try:
         yield
     finally:
         for name, state in generators.states().items():
-            if before.get(name, state) != state and not background.frames():
+            if before.get(name, state) != state and not background_frames():
                 generators.GENERATORS[name].put(sys.modules[name], before[name])
 
 
@@ -165,3 +172,62 @@ def silenced() -> Iterator[None]:
             stack.callback(setattr, stream, "write", stream.write)
             stream.write = write_of_others.__get__(stream)  # type: ignore[method-assign]
         yield
+
+
+def background_frames(running: Iterable[object] = ()) -> list[FrameType]:
+    """Return the frames of the user's code in other threads, and in the tasks among `running`."""
+    ours = {each.ident for each in threading.enumerate() if each.name.startswith("lakeshore-")}
+    tops = sys._current_frames()
+    del tops[threading.get_ident()]  # this very frame would be in a cycle
+    found = [frame for key in tops.keys() - ours for frame, _ in traceback.walk_stack(tops[key])]
+    found += [frame for each in running for frame in getattr(each, "get_stack", list)()]
+    return [frame for frame in found if is_users_module(frame.f_globals.get("__name__"))]
+
+
+def variables_of(running: list[FrameType], variables: Mapping[str, Any]) -> set[str]:
+    """Return the variables that the code of these frames may change."""
+    codes = [each.code for each in UserCode([Code(frame.f_code, frame.f_globals) for frame in running]).codes]
+    read = {name for code in codes for name in bytecode.globals_read(code)}
+    held = {id(value) for frame in running for value in list(frame.f_locals.values())}
+    names = {name for code in codes for name in bytecode.globals_assigned(code)}
+    for name, value in variables.items():
+        kind = type(value)
+        is_data = not (
+            kind in ATOMS or issubclass(kind, (type, ModuleType, type(len))) or hasattr(kind, "__get__")
+        )
+        if is_data and (name in read or id(value) in held):
+            names.add(name)
+    return names
+
+
+def timers() -> list[Any]:
+    """Return the pending calls of ``call_later`` and ``call_at``. asyncio has no public list of them."""
+
+    def is_kernels(timer: Any) -> bool:
+        callbacks = filter(callable, [timer._callback, *timer._args])  # Tornado passes it as an argument
+        return any(
+            home_of(layer).startswith(_OF_THE_KERNEL) for each in callbacks for layer in layers_of(each)
+        )
+
+    loop = asyncio._get_running_loop()
+    calls = [*getattr(loop, "_scheduled", ()), *getattr(loop, "_ready", ())]  # the latter are due
+    found = (call for call in calls if isinstance(call, asyncio.TimerHandle))
+    return [timer for timer in found if not (timer.cancelled() or is_kernels(timer))]
+
+
+def widgets() -> list[Any]:
+    """Return the open widgets. They may have no variables, as after `interact`."""
+    module = sys.modules.get("ipywidgets.widgets.widget")
+    return list(libraries.attributes_of(module).get("_instances", {}).values())
+
+
+def has_widget_callbacks() -> bool:
+    """Return whether an open widget calls the user's code."""
+    for widget in widgets():
+        attributes = vars(widget)
+        callbacks = [attributes.get("f"), *getattr(attributes.get("_click_handlers"), "callbacks", ())]
+        for by_type in attributes.get("_trait_notifiers", {}).values():
+            callbacks += by_type.get("change", ())
+        if any(map(is_users, filter(callable, callbacks))):
+            return True
+    return False

@@ -1,17 +1,23 @@
-"""Choose the earlier saves that a kernel keeps for an undo."""
+"""Choose the earlier saves that a kernel keeps: for an undo, or because one was not restored whole."""
 
 from __future__ import annotations
 
 import contextlib
 import math
+import os
+import shutil
 import sys
+import sysconfig
 import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from lakeshore import settings
+from lakeshore.base.text import timestamp
+from lakeshore.kernel.options import KEPT_PREFIX, KernelFolder
 from lakeshore.kernel.saving.head import CHECKPOINT, Head, heads
 from lakeshore.kernel.saving.index import Damaged, Moment, content_of, index_of
+from lakeshore.kernel.saving.pythons import newest_python
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.wire.content import size_of
 
@@ -25,6 +31,11 @@ HARMLESS_BYTES: Final = 1 << 20
 """The save before the newest stays even if space is short, as long as it takes no more than this."""
 _CROWDED_SECONDS: Final = 600.0
 """How long space counts as short after a write has failed. A quota cannot be measured."""
+_LATEST: Final = 2
+"""The number of kept saves beside the oldest one, which was made before anything was lost.
+
+Each version of Python has its own, so that working with one never deletes the variables of another.
+"""
 
 
 class State(NamedTuple):
@@ -134,3 +145,45 @@ def forget(saves: Path) -> None:
             state.head.path.unlink()
             for name in state.content.difference(*(each.content for each in kept)):
                 (content_of(saves).path / name).unlink(missing_ok=True)
+
+
+def keep_copy(saves: Path, saved_at: float) -> None:
+    """Keep a copy of a directory of saves."""
+    folder = KernelFolder(saves.parent)
+    if int(saved_at) not in folder.kept_times():
+        copy(saves, folder.kept(int(saved_at)))
+    for kept_at in _times_of(folder, newest_python(saves))[1:-_LATEST]:
+        shutil.rmtree(folder.kept(kept_at), ignore_errors=True)
+
+
+def _times_of(folder: KernelFolder, python: str | None) -> list[int]:
+    return [time for time in folder.kept_times() if newest_python(folder.kept(time)) == python]
+
+
+def command(saved_at: float) -> str:
+    """Return the command that loads a kept save."""
+    return f"`%lakeshore kernel restore {KEPT_PREFIX}{int(saved_at)}`"
+
+
+def commands(saves: Path) -> str:
+    """Return a line with the command for each kept save of a kernel, unless it needs another Python."""
+    folder = KernelFolder(saves.parent)
+    times = sorted(_times_of(folder, sysconfig.get_python_version()) + _times_of(folder, None))
+    return "".join(f"\n{command(time)} (saved at {timestamp(time)})" for time in times)
+
+
+def copy(saves: Path, target: Path) -> None:
+    """Copy a directory of saves. Their files never change, so both directories can share them."""
+    draft = target.with_name("copying")
+    shutil.rmtree(draft, ignore_errors=True)
+    changing = shutil.ignore_patterns("cells", "crashes", "draft")
+    shutil.copytree(saves, draft, ignore=changing, copy_function=link)
+    draft.rename(target)
+
+
+def link(source: str, target: str) -> None:
+    """Give a file that never changes a second name."""
+    try:
+        os.link(source, target)
+    except OSError:  # some network file systems have no hard links
+        shutil.copy(source, target)

@@ -6,29 +6,38 @@ import contextlib
 import functools
 import os
 import pickle
+import re
 import subprocess
 import sys
+import textwrap
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib.util import find_spec
 from itertools import chain
 from pathlib import Path
+from types import CodeType
 from typing import Any, Final, NamedTuple, cast
 
+import psutil
+
+from lakeshore.analysis import bytecode, syntax
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
-from lakeshore.base.patching import Assigned
+from lakeshore.base.integrations.libraries import version_of
+from lakeshore.base.patching import Assigned, tolerating
+from lakeshore.base.processes import exemptions, tree
 from lakeshore.cells import arrays, module_state
 from lakeshore.cells.clients import kinds
 from lakeshore.cells.opened import writers
 from lakeshore.cells.opened.written import Versions
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling import passes, set_order
+from lakeshore.cells.pickling.changes import fast_hash, try_to_read
 from lakeshore.cells.pickling.deferred import chunks_of
-from lakeshore.cells.pickling.hashers import fast_hash, try_to_read
 from lakeshore.cells.pickling.picklers import Probe, can_pickle
 from lakeshore.cells.pickling.table import Table
+from lakeshore.cells.request import CellSource
 from lakeshore.cells.resident.job_variables import defining
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.aspects import Aspect, Session
@@ -45,19 +54,18 @@ from lakeshore.cells.settings import early_settings
 from lakeshore.cells.shell import apply_settings, read_settings
 from lakeshore.functions.finalizers import disarm
 from lakeshore.functions.project import module_origins
+from lakeshore.inventory import current_inventory, distributions_in
 from lakeshore.kernel.options import ORIGIN
 from lakeshore.kernel.process.job_setup import DefaultPlane, lost_workers
-from lakeshore.kernel.saving import background, completed, kept, programs, scratch, unloaded, versions
-from lakeshore.kernel.saving.assignments import Assignments
+from lakeshore.kernel.saving import attempt, completed, history, scratch, unloaded
 from lakeshore.kernel.saving.features import DEFAULT_DATABASES
-from lakeshore.kernel.saving.head import latest
+from lakeshore.kernel.saving.head import MADE_WITH, latest
 from lakeshore.kernel.saving.index import Damaged, Moment
 from lakeshore.kernel.saving.leftovers import Leftovers
-from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
+from lakeshore.kernel.saving.packing import Crashes, Pickled, WholePacker, WholeTable, identities
 from lakeshore.kernel.saving.process_state import ProcessFacts, ProcessState
 from lakeshore.kernel.saving.secrets import Secrets
 from lakeshore.kernel.saving.shell_state import RESULT, ShellState
-from lakeshore.kernel.saving.small_values import Pickled
 from lakeshore.kernel.saving.store import Store
 from lakeshore.kernel.saving.unloaded import UNLOADED, Unloaded
 from lakeshore.shipping.moved_paths import Move, moved
@@ -73,6 +81,11 @@ WRITTEN: Final = "written"
 """The key of `Packer.written` in `Facts.aspects`, where earlier releases ignore it."""
 _FORMAT: Final = 1
 _SET_UP_AGAIN: Final = "it is in the library's own state, so run its statement again if you need it"
+_TOP_MODULE: Final = re.compile(r"^(\w+)(?:/__init__\.py|\.py|\.[^/,]+\.so),", re.MULTILINE)
+STILL_RUNNING: Final = "it was still running"
+_MARK: Final = "JPY_PARENT_PID"
+"""Programs inherit this variable, so it identifies one that has left the kernel's session with ``setsid``."""
+_MOST_CHARACTERS: Final = 1000
 
 
 @functools.cache
@@ -183,13 +196,15 @@ class Image:
     def is_changing(self) -> bool:
         """Return whether the user's code is running beside this thread."""
         running = self.activity.running()
-        return any(isinstance(each, threading.Thread) for each in running) or bool(background.frames(running))
+        return any(isinstance(each, threading.Thread) for each in running) or bool(
+            attempt.background_frames(running)
+        )
 
     def running(self) -> dict[str, str]:
         """Return the losses that go away by themselves: the threads, tasks and programs."""
         running = self.activity.running()
         own = [what for each, what in running.items() if not isinstance(each, subprocess.Popen)]
-        return dict.fromkeys(own, programs.STILL_RUNNING) | programs.running()
+        return dict.fromkeys(own, STILL_RUNNING) | running_programs()
 
     def packer(self, aspects: Sequence[Aspect], pickled: dict[str, Pickled] | None = None) -> WholePacker:
         """Return a packer for one save."""
@@ -252,7 +267,7 @@ class Image:
         losses.others |= scratch.files(self.store.folder, packer.originals.values(), cells)
         losses.others |= dict.fromkeys(set_up.unsaved(), _SET_UP_AGAIN)
         losses.others |= lost_workers()
-        if background.has_widget_callbacks():
+        if attempt.has_widget_callbacks():
             losses.others["the widgets"] = "they work again when you run their cells"
 
     def _digests(self, values: Mapping[str, Any]) -> dict[str, bytes | None]:
@@ -272,7 +287,7 @@ class Image:
         """Write the content of a save, and return the name of its index. This may add to its losses."""
         check_gpu()  # another thread may have broken it meanwhile
         process = self.process.read()
-        packages = versions.read(process["modules"])
+        packages = read_versions(process["modules"])
         sentences = {name: self.secrets.redacted(each) for name, each in self.assignments.sentences.items()}
         self._written = {
             name: each for name, each in packed.packer.written.items() if name in packed.packer.probes
@@ -342,7 +357,7 @@ class Image:
                 with losses.noting(name_of(aspect)):
                     aspect.restore(values[name_of(aspect)])
         problems = apply_settings(self._shell, values)  # again, since restoring may draw random numbers
-        losses.packages = versions.changes(facts.versions)
+        losses.packages = changed_versions(facts.versions)
         if live.is_trial.get():  # it lacks the devices, and with them their settings
             return values, losses
         failed = set(filter(Kind.VARIABLE.includes, losses.values))
@@ -382,7 +397,7 @@ class Image:
         if self.copy_save():
             self.note(
                 "the last save has not come back as it was, so a copy of it is kept. To load that again, "
-                f"as after reinstalling a package, run:{kept.commands(self.store.folder)}"
+                f"as after reinstalling a package, run:{history.commands(self.store.folder)}"
             )
 
     def copy_save(self) -> bool:
@@ -390,7 +405,7 @@ class Image:
         save = latest(self.store.folder)
         if save is not None:
             try:
-                kept.keep(self.store.folder, save.saved_at)
+                history.keep_copy(self.store.folder, save.saved_at)
             except OSError:
                 self._refusal = (
                     "its last save did not load whole, and there was no room to keep a copy of it. Free some "
@@ -481,3 +496,123 @@ def with_own_paths(saves: Path, facts: ProcessFacts, namespace: dict[str, Any]) 
     with Assigned(moved, move):
         yield
     values.to_host(namespace)
+
+
+def read_versions(modules: Iterable[str]) -> dict[str, str]:
+    """Return the package and the version of each installed top-level module, as in ``"pillow 11.0"``."""
+    inventory = current_inventory()
+    packages = _packages_by_module(inventory.paths, inventory.digest)
+    versions = {}
+    for module in packages.keys() & modules:
+        package = packages[module]
+        # The module's own version comes first, since pip may have replaced its files after the import.
+        versions[module] = f"{package} {version_of(module) or inventory.packages.get(package)}"
+    return versions
+
+
+def changed_versions(saved: Mapping[str, str]) -> list[str]:
+    """Describe the packages of a save that this process has in another version, or could not import."""
+    now = read_versions(sys.modules)
+    changed = {before: now.get(module) for module, before in saved.items() if now.get(module) != before}
+    return sorted(f"{before} (now {after or 'unavailable'})" for before, after in changed.items())
+
+
+@functools.lru_cache(maxsize=1)
+def _packages_by_module(folders: tuple[str, ...], _digest: str) -> dict[str, str]:
+    """Do the work of `importlib.metadata.packages_distributions`, which takes seconds."""
+    packages: dict[str, str] = {}
+    for folder in reversed(folders):
+        for package, (_, metadata) in distributions_in(folder).items():
+            modules = [package.replace("-", "_")]
+            if not metadata.with_name(modules[0]).exists():
+                with contextlib.suppress(OSError, ValueError):
+                    modules += _TOP_MODULE.findall((metadata / "RECORD").read_text("utf-8"))
+            packages |= dict.fromkeys(modules, package)
+    return packages
+
+
+def running_programs() -> dict[str, str]:
+    """Return the entries of `Save.missing` for the programs, without those that these have started."""
+    found = tree.programs_among(tree.newer_processes(), is_marked=_is_of_kernel, is_exempt=_starts_on_demand)
+    pids = {process.pid for process in found}
+    missing = {}
+    for process in found:
+        with tree.UNLESS_UNREADABLE:
+            words = process.cmdline()
+            if words and process.ppid() not in pids:
+                # The other arguments may contain a secret.
+                scripts = (Path(word).name for word in words if re.fullmatch(r"\S+\.(py|sh)", word))
+                name = next(scripts, process.name())
+                missing[f"the program {name} (process {process.pid})"] = STILL_RUNNING
+    return missing
+
+
+def without_newest(missing: dict[str, str]) -> dict[str, str]:
+    """Return `Save.missing` without the program for which the cell is waiting."""
+    newest: tuple[str, ...] = ()
+    with tree.UNLESS_UNREADABLE:
+        newest = tuple(f"(process {child.pid})" for child in tree.children()[-1:])
+    return {subject: why for subject, why in missing.items() if not subject.endswith(newest)}
+
+
+def _is_of_kernel(process: psutil.Process) -> bool:
+    return os.getsid(process.pid) == os.getpid() or process.environ().get(_MARK) == str(os.getppid())
+
+
+def _starts_on_demand(process: psutil.Process) -> bool:
+    return exemptions.starts_on_demand(tree.command_of(process))
+
+
+class Assignments:
+    """Compares the namespace around each statement, so that a failed or skipped assignment does not count.
+
+    Attributes
+    ----------
+    sentences : dict
+        For the name of each variable, the sentences that quote its statements.
+    """
+
+    def __init__(self, namespace: dict[str, Any], cells: Mapping[str, CellSource]) -> None:
+        self.sentences: dict[str, str] = {}
+        self._namespace = namespace
+        self._cells = cells
+        self._before: dict[str, int] = {}
+
+    def _ids(self) -> dict[str, int]:
+        """Identify the values without keeping them alive."""
+        variables = self._namespace.copy()
+        return dict(zip(variables, identities(variables.values()), strict=True))
+
+    async def recording(self, code: CodeType, statement: Awaitable[Any]) -> Any:
+        """Run a statement that was compiled to `code`."""
+        self._before = self._ids()
+        try:
+            return await statement
+        finally:
+            with tolerating("record the assignments of a statement"):
+                before = self._before
+                assigned = [name for name, identity in self._ids().items() if before.get(name) != identity]
+                sentence = self._sentence_for(code) if assigned else ""
+                self.sentences |= {name: self._needed_by(code, name) + sentence for name in assigned}
+
+    def _needed_by(self, code: CodeType, name: str) -> str:
+        """Return the earlier sentences for a statement such as ``x = x.filter(...)``, up to a limit."""
+        earlier = self.sentences.get(name, "")
+        is_needed = name in bytecode.global_uses(code).now and 0 < len(earlier) < _MOST_CHARACTERS
+        return earlier + ("\n    " if "\n" in earlier else ". ") if is_needed else ""
+
+    def _sentence_for(self, code: CodeType) -> str:
+        cell = self._cells.get(code.co_filename)
+        trees = syntax.statements_of(code)
+        if cell is None or not trees:
+            return ""
+        text = syntax.source_of(trees[-1], cell.text.splitlines(keepends=True))
+        if len(text) > _MOST_CHARACTERS:
+            return f"Cell [{cell.number}] {MADE_WITH} its statement at line {trees[-1].lineno}"
+        quoted = ":\n" + textwrap.indent(text, 6 * " ") if "\n" in text else f" `{text}`"
+        return f"Cell [{cell.number}] {MADE_WITH}{quoted}"
+
+    def restore(self, saved: Mapping[str, str], names: Iterable[str]) -> None:
+        """Take the sentences of loaded variables from their save, instead of from the running statement."""
+        self.sentences |= {name: saved.get(name, "") for name in names}
+        self._before = self._ids()

@@ -17,8 +17,7 @@ from lakeshore.base.credentials import is_possible_credential, suggests_credenti
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.functions.project import module_origins
-from lakeshore.kernel.saving.key_files import Origin
-from lakeshore.kernel.saving.secrets import Secrets
+from lakeshore.kernel.saving.secrets import Origin, Secrets
 from lakeshore.shipping.job_imports import importing_saved
 from lakeshore.tracking import accesses
 

@@ -6,11 +6,15 @@ import ast
 import asyncio
 import contextlib
 import contextvars
+import errno
 import functools
 import math
+import os
+import re
 import sysconfig
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
@@ -19,6 +23,7 @@ from types import CodeType
 from typing import Any, Final
 
 from lakeshore.base.patching import tolerating
+from lakeshore.base.text import size
 from lakeshore.cells.parcel import Parcel
 from lakeshore.cells.request import CellSource
 from lakeshore.cells.resume.frameworks.training import do_nothing
@@ -30,30 +35,44 @@ from lakeshore.cells.resume.rewrite import timed_magic
 from lakeshore.cells.resume.tracebacks import without_wrappers
 from lakeshore.cells.set_up.recorder import recording
 from lakeshore.functions.project import module_origins
+from lakeshore.kernel.options import KernelFolder
 from lakeshore.kernel.packets import Plan
 from lakeshore.kernel.process.keeper_link import KeeperLink
-from lakeshore.kernel.saving import background, kept
-from lakeshore.kernel.saving.assignments import Assignments
+from lakeshore.kernel.saving import attempt, history
 from lakeshore.kernel.saving.attempt import Attempt, Interrupts, silenced, transient_pass
-from lakeshore.kernel.saving.budget import Budget, chosen_interval, keeps_history
-from lakeshore.kernel.saving.cell_session import CellRunner, CellSession, Source
+from lakeshore.kernel.saving.cell_session import (
+    Budget,
+    CellRunner,
+    CellSession,
+    Source,
+    chosen_interval,
+    keeps_history,
+)
 from lakeshore.kernel.saving.features import GRADIENT_MODES
-from lakeshore.kernel.saving.full_disk import FullDisk
 from lakeshore.kernel.saving.head import Head, Save, heads, latest
-from lakeshore.kernel.saving.history import RECOVERY_SAVES
-from lakeshore.kernel.saving.image import Image, check_gpu, facts_of
+from lakeshore.kernel.saving.history import HARMLESS_BYTES, RECOVERY_SAVES
+from lakeshore.kernel.saving.image import STILL_RUNNING, Assignments, Image, check_gpu, facts_of
 from lakeshore.kernel.saving.index import Damaged, index_of
-from lakeshore.kernel.saving.programs import STILL_RUNNING
 from lakeshore.kernel.saving.pythons import mismatch, newest_python
-from lakeshore.kernel.saving.repeating import objections
 from lakeshore.kernel.saving.store import Store
+from lakeshore.kernel.saving.waiting import objections
 from lakeshore.kernel.undo.timeline import Timeline
 from lakeshore.operations.stored import SavingReport
+from lakeshore.planes.blobs import free_bytes
+from lakeshore.shipping.removed import bytes_in
 from lakeshore.tracking import accesses, native
 from lakeshore.tracking.patches import reporting_looks
 
 _AGAIN_SECONDS: Final = 3.0
 """The least time between two saves without a cell between them, and after a failure."""
+_FULL_BYTES: Final = 16 << 20
+"""A disk that a write has filled regains some space when other files are replaced."""
+_NO_SPACE: Final = re.compile(
+    rf"(?i){os.strerror(errno.ENOSPC)}|\[Errno {errno.ENOSPC}\]|disk (is )?full|not enough free space"
+    r"|\d+ requested and \d+ written|failed writing file|unexpected pos \d"
+)
+"""Libraries wrap the error, or have only its text. The last four are the words of NumPy and PyTorch."""
+_NO_QUOTA: Final = re.compile(rf"(?i){os.strerror(errno.EDQUOT)}|\[Errno {errno.EDQUOT}\]")
 
 
 @dataclass(slots=True)
@@ -129,14 +148,14 @@ class Saver:
         if save is None or saved is None or saved == running:
             return None
         text = f"the variables {mismatch(saved, running)}, which cannot load them. The kernel is empty."
-        if commands := kept.commands(folder):
+        if commands := history.commands(folder):
             text += f"\nTo load the earlier variables of Python {running}, run:{commands}"
         text += (
             f"\nThe save of Python {saved} is intact. To get it back, run `%lakeshore kernel stop`, and open "
             f"the notebook with a kernel of Python {saved} again."
         )
         if self._image.copy_save():
-            text += f" If you have run cells in the meantime, then also run {kept.command(save.saved_at)}."
+            text += f" If you have run cells in the meantime, then also run {history.command(save.saved_at)}."
         return text
 
     def restore(self) -> Save | None:
@@ -292,7 +311,7 @@ class Saver:
         """
         with accesses.unobserved():
             work = {(id(each), getattr(each, "_fut_waiter", None)) for each in self._image.activity.running()}
-            return {*work, *(timer.when() for timer in background.timers())}
+            return {*work, *(timer.when() for timer in attempt.timers())}
 
     def after_request(self) -> None:
         """Plan a save. The thread of a subshell may call this too."""
@@ -374,8 +393,8 @@ class Saver:
         self._running = {name: why for name, why in packed.losses.others.items() if why == STILL_RUNNING}
         for library in trackers.connected():
             packed.losses.others[f"the connection of {library}"] = "it ends with its process"
-        if background.timers():
-            packed.losses.others[background.TIMER] = "it was still pending"
+        if attempt.timers():
+            packed.losses.others[attempt.TIMER] = "it was still pending"
         index_name = image.put(packed, image.aspects)
         self._timeline.note_ties(packed)
         save = Save(self._number, None, saved_at, image.missing(packed.losses))
@@ -390,3 +409,52 @@ def _run_code(
     with tolerating("record the imported modules"):
         module_origins.record_new()
     return assignments.recording(code_obj, run_code(code_obj, *args, **kwargs))
+
+
+class FullDisk:
+    """Looks at the disk of the saves before and after each cell. A program that fails raises no error."""
+
+    def __init__(self, store: Store, note: Callable[[str], None]) -> None:
+        self._store = store
+        self._note = note
+        self._free_bytes = 0  # before the cell
+
+    def before_cell(self) -> None:
+        """Make room before the cell's code can write."""
+        with contextlib.suppress(OSError), accesses.unobserved():  # nothing may have been saved yet
+            self._store.make_way_for_cell()
+            self._free_bytes = free_bytes(self._store.folder)
+
+    def after_cell(self, result: Any) -> None:
+        """Handle IPython's event ``post_run_cell``."""
+        error = getattr(result, "error_in_exec", None)
+        with contextlib.suppress(OSError), accesses.unobserved():
+            text = "".join(traceback.format_exception(error, limit=0)) if error else ""
+            # A quota does not show in the free space. With plenty of that, another disk must be the full one.
+            is_over_quota = _NO_QUOTA.search(text) and _is_on_disk_of(self._store.folder, error)
+            lacks_space = _NO_SPACE.search(text) and self._store.history.is_short_of_space()
+            has_filled_disk = free_bytes(self._store.folder) < min(_FULL_BYTES, self._free_bytes / 2)
+            if is_over_quota or lacks_space or has_filled_disk:
+                self._explain()
+
+    def _explain(self) -> None:
+        folder = KernelFolder(self._store.folder.parent)
+        before = bytes_in(folder.saves_parent)
+        self._store.give_up_history()
+        after = bytes_in(folder.saves_parent)
+        retry = ""
+        if before > after + HARMLESS_BYTES:
+            retry = f" Deleting the older saves has freed {size(before - after)}, so the cell may work now."
+        self._note(
+            f"the disk or the quota is used up, and the saves of this kernel take {size(after)} of it, in "
+            f"{folder.saves_parent.resolve()}.{retry} To free that space, delete any incomplete file, and "
+            "then `del` the large variables that you do not need. `lakeshore kernel list` shows the saves of "
+            "all kernels, and `lakeshore kernel remove` deletes a kernel with its variables."
+        )
+
+
+def _is_on_disk_of(saves: Path, error: BaseException | None) -> bool:
+    """Return whether a write has failed on the disk of the saves. Few such errors name their file."""
+    file = getattr(error, "filename", None)
+    folder = Path(file).parent if type(file) is str else Path()
+    return folder.stat().st_dev == saves.stat().st_dev

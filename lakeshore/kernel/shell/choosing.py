@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from lakeshore.base import posix
-from lakeshore.kernel.client import handover, identity, specs
+from lakeshore.kernel.client import identity, specs
 from lakeshore.kernel.client.finding import kernels_of, only_one
 from lakeshore.kernel.client.identity import Notebook
 from lakeshore.kernel.client.records import KernelRecord, all_records
@@ -71,7 +71,7 @@ def existing_kernel(ref: str, spec: Spec | None) -> KernelRecord | None:
     # An earlier notebook may have had the same path.
     at_path = [each for each in all_records() if each.notebook == notebook.path and is_of_spec(each)]
     own = (
-        list(filter(handover.is_open, at_path))
+        list(filter(identity.is_open, at_path))
         or [each for each in found if notebook.owns(each) and is_of_spec(each)]
         or [each for each in at_path if notebook.is_edit_of(each) or not each.sources]
     )

@@ -9,7 +9,7 @@ from lakeshore.base.text import first_line
 from lakeshore.errors import DispatchError
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.senders import SHELL_PREFIX
-from lakeshore.kernel.shell.connection import connect
+from lakeshore.kernel.shell.launch import connect
 
 _ANSWER_SECONDS: Final = 30.0
 _END_SECONDS: Final = 10.0

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from lakeshore.kernel.client import handover
+from lakeshore.kernel.client import identity
 from lakeshore.kernel.client.errands import ErrandOutput
 from lakeshore.kernel.client.finding import spec_of
 from lakeshore.kernel.client.front_end import FrontEnd
@@ -51,13 +51,13 @@ class ShellRelay(Relay):
     async def _watch(self) -> None:
         record = self.binding.record
         leaves_at = time.monotonic() + _LINGER_SECONDS
-        while time.monotonic() < leaves_at and not handover.wanted_mark(record).exists():
+        while time.monotonic() < leaves_at and not identity.wanted_mark(record).exists():
             if self._front.has_clients or self._front.waiting:
                 leaves_at = time.monotonic() + _LINGER_SECONDS
             self._follow_notebook()
             record.touch()
             await asyncio.sleep(_TICK_SECONDS)
-        handover.publish(record, None)
+        identity.publish(record, None)
         await asyncio.sleep(_TICK_SECONDS)  # a command may just have connected
         leaves_at = time.monotonic() + _SENDING_SECONDS
         while self._unsent_cells() and time.monotonic() < leaves_at:  # noqa: ASYNC110 - no event tells this

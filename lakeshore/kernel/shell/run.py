@@ -15,7 +15,7 @@ from lakeshore.kernel.cell_reference import FIELD, CellReference
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.senders import SHELL_PREFIX
-from lakeshore.kernel.shell.connection import KIND, Connection, connect
+from lakeshore.kernel.shell.launch import KIND, Connection, connect
 
 _TOKEN: Final = re.compile(r"(?P<name>[0-9a-f]{8})-(?P<cursor>[0-9a-f]+)-(?P<cells>[1-9a-f][0-9a-f]*)")
 _ASK_SECONDS: Final = 0.5

@@ -1,15 +1,19 @@
-"""Turn HTML into the text that a browser would show, with the columns of tables aligned."""
+"""Turn a display and its HTML into the text that a browser would show."""
 
 from __future__ import annotations
 
+import json
 import re
 from collections import defaultdict
 from html.parser import HTMLParser
-from typing import Final
+from typing import Any, Final
 
 _INVISIBLE: Final = ("style", "script")
 _BLOCK: Final = re.compile(r"p|div|br|hr|li|pre|caption|summary|d[td]|h\d")
 _MOST_SPAN: Final = 1000
+_OF_IPYTHON: Final = re.compile(r"|<IPython\.[\w.]+ object>")
+_ADDRESS: Final = re.compile(r"<[\w.<>]+( object)? at 0x[0-9a-fA-F]+>")
+_LAID_OUT: Final = re.compile(r"<(table|progress)\b", re.IGNORECASE)
 
 
 class _Table:
@@ -111,3 +115,17 @@ def text_of_html(html: str) -> str:
     except AssertionError:  # older versions of Python reject a malformed ``<![`` in this way
         return html
     return "\n".join(line.rstrip() for line in reader.lines if line.strip())
+
+
+def text_of_bundle(data: dict[str, Any]) -> str:
+    """Return the plain text of a MIME bundle, or another form if that text only names an object."""
+    plain = str(data.get("text/plain", ""))
+    is_address = _ADDRESS.fullmatch(plain)
+    if not (is_address or _OF_IPYTHON.fullmatch(plain)):
+        return plain
+    html = str(data.get("text/html", ""))
+    if html and (is_address or data.get("text/plain") == "" or _LAID_OUT.search(html)):
+        return text_of_html(html) or plain
+    if "application/json" in data:
+        plain = json.dumps(data["application/json"], ensure_ascii=False)
+    return next((str(data[kind]) for kind in data if re.match("text/(?!plain)", kind)), plain)

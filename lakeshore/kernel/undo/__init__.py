@@ -5,9 +5,7 @@ Only the values that differ are loaded, so the time depends on the change, and o
 ============  ==========================================================================
 `command`     Recognizes the cells that ask for this.
 `timeline`    Knows which save has the state before each cell, and runs the command.
-`ties`        Finds what saved values share with unsaved ones, which an undo must not separate.
-`graphs`      Makes autograd graphs fail at the tensors that an undo replaces.
-`features`    What integrations add to these.
-`replacing`   Loads the differing values, either all of them or none.
+`features`    What integrations add to an undo.
+`replacing`   Loads the differing values, all or none, and keeps their ties to unsaved ones.
 ============  ==========================================================================
 """

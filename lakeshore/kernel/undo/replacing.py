@@ -1,47 +1,76 @@
-"""`Replacement`: load the values in which an earlier save differs from the running process."""
+"""`Replacement`: load the values in which an earlier save differs from the running process.
+
+Keep `backward` from silently giving its gradients to the tensors that an undo has replaced.
+
+No save has an autograd graph, but most graphs are never used, so an undo neither refuses nor warns for them.
+Only a later `backward` fails: at a restored tensor that lacks its graph, or at a replaced one.
+
+Find the mutable objects that saved values share with unsaved ones.
+
+An undo gives a variable new objects. An unsaved *holder* would keep the old ones, and go on changing those.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import builtins
 import contextlib
+import ctypes
 import functools
 import gc
+import sys
 from bisect import bisect_right
-from collections.abc import Iterator
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterator, Mapping
+from itertools import chain, filterfalse
+from types import CellType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.parts import CONTENTS, attributes_of_class, held_by, is_of_the_process
+from lakeshore.analysis.referents import referents_of
+from lakeshore.analysis.search import DEFINITIONS, Search
+from lakeshore.base.integrations import registry
+from lakeshore.base.integrations.facts import Role
 from lakeshore.base.text import size
 from lakeshore.cells import arrays, module_state, rebuild
 from lakeshore.cells.opened import writers, written
 from lakeshore.cells.parcel import Parcel, unpack
+from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.table import MISSING, Table
 from lakeshore.cells.resident.job_variables import defining
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.files import temporary
+from lakeshore.cells.resume.process.user_code import home_of, is_users
 from lakeshore.cells.resume.session import described
 from lakeshore.cells.resume.variables import name_of
 from lakeshore.cells.shell import apply_settings
 from lakeshore.functions.finalizers import disarm
 from lakeshore.functions.project import module_origins
+from lakeshore.kernel.saving import attempt
 from lakeshore.kernel.saving.attempt import Interrupts, keeping_random_states, silenced, transient_pass
 from lakeshore.kernel.saving.features import default_databases
 from lakeshore.kernel.saving.head import Head
 from lakeshore.kernel.saving.image import (
     FACTS,
+    GRAPH,
     PART,
     WRITTEN,
     Facts,
     Image,
     Losses,
+    Packed,
     facts_of,
     subject_of,
 )
 from lakeshore.kernel.saving.index import Index, index_of
 from lakeshore.kernel.saving.shell_state import RESULT
 from lakeshore.kernel.saving.unloaded import UNLOADED
-from lakeshore.kernel.undo import graphs
-from lakeshore.kernel.undo.ties import Ties
+from lakeshore.kernel.undo.features import FROZEN, GUARDS, WRITTEN_THROUGH, Revoke
 from lakeshore.metrics.memory import free_memory
 from lakeshore.wire.parcel_records import Kind, Record, label_of, numbers_of
+
+_UNAFFECTED: Final = (Role.PROGRESS_BAR,)
+_TABLES: Final = (Role.TABLE, Role.COLUMN)
+"""A table shares parts with its copies, but changes only in the arrays that are `WRITTEN_THROUGH`."""
 
 
 class Replacement:
@@ -141,7 +170,7 @@ class Replacement:
         first, so that a GPU need not hold both.
         """
         temporary.disown()  # an object that is replaced must not delete its files
-        guards = graphs.guard(self._image, self._present, self._changed)
+        guards = guard_graphs(self._image, self._present, self._changed)
         with transient_pass() as this_pass, silenced(), contextlib.ExitStack() as on_failure:
             for revoke in guards:
                 on_failure.callback(revoke)
@@ -248,7 +277,7 @@ def _layout(record: Record) -> Record:
 
 def _gaps_in(head: Head, subjects: list[str]) -> Iterator[str]:
     """Yield what a save lacks of some values."""
-    for subject, why in graphs.missing_without_graphs(head).items():
+    for subject, why in missing_without_graphs(head).items():
         if subject.removeprefix(PART) in subjects:
             yield f"{subject}: {why}"
 
@@ -297,3 +326,125 @@ def changed(wanted: dict[str, Value], present: dict[str, Value]) -> dict[str, Va
         if present.get(name) != value or any(link.owner in found for link in value.links):
             found[name] = value
     return found
+
+
+def missing_without_graphs(head: Head) -> dict[str, str]:
+    """Return what a save lacks, apart from autograd graphs."""
+    return {subject: why for subject, why in head.save.missing.items() if not subject.startswith(GRAPH)}
+
+
+def guard_graphs(image: Image, present: Head | None, replaced: Collection[str]) -> list[Revoke]:
+    """Make the existing graphs fail at the tensors of some values. Return the functions that revoke this."""
+    if present is None or not replaced or missing_without_graphs(present) == present.save.missing:
+        return []
+    with transient_pass(), silenced(), keeping_random_states():
+        packer = image.pack(image.aspects, {}).packer
+        names = {name for name in packer.probes if Kind.VARIABLE.includes(name) or Kind.MODULE.includes(name)}
+        kept = {id(obj) for name in names.difference(replaced) for obj in packer.objects_of(name)}
+        leaving = (obj for name in names.intersection(replaced) for obj in packer.objects_of(name))
+        objects = [obj for obj in leaving if id(obj) not in kept]
+    return [revoke for guard_tensors in GUARDS.active() for revoke in guard_tensors(objects)]
+
+
+class Ties(NamedTuple):
+    """What was shared at the time of one save. Both fields have the results of `_key_of` as their keys.
+
+    Attributes
+    ----------
+    holders : dict
+        What a message calls the holder of each object.
+    sharers : dict
+        For those of the objects that the save has too, the names of its values that have them.
+    """
+
+    holders: dict[int, str]
+    sharers: dict[int, set[str]]
+
+
+def ties_in(packed: Packed, image: Image, limit: float) -> Ties:
+    """Return the ties of a save, from about `limit` objects of each holder."""
+    search = Search(limit, code=_state_of, skips=_is_closed, without=[image.namespace], follows_links=True)
+    table = Table(image.namespace)
+    holders: dict[int, str] = {}
+    for holder, roots in _holders(packed, image):
+        for kind, objects in search.by_class(roots):
+            passes.step()
+            changeable = _changeable(kind, objects, table)
+            if arrays_of := WRITTEN_THROUGH.for_class(kind):
+                changeable = [*changeable, *chain.from_iterable(map(arrays_of, objects))]
+            holders |= dict.fromkeys(map(_key_of, changeable), holder)
+    sharers: dict[int, set[str]] = {}
+    for name, probe in packed.packer.probes.items() if holders else ():
+        if Kind.VARIABLE.includes(name) or Kind.MODULE.includes(name):
+            with_memory = (obj for obj in packed.packer.objects_of(name) if CONTENTS.for_class(type(obj)))
+            for key in (holders.keys() & probe.seen.keys()) | (holders.keys() & map(_key_of, with_memory)):
+                sharers.setdefault(key, set()).add(name)
+    return Ties(holders, sharers)
+
+
+def _holders(packed: Packed, image: Image) -> Iterator[tuple[str, list[Any]]]:
+    """Yield everything that an undo leaves as it is, although no save has all of it."""
+    lacking = packed.losses.values | packed.losses.parts
+    for name, value in packed.packer.originals.items():
+        # Of a block of shared memory, a save has only the name.
+        if Kind.VARIABLE.includes(name) and (
+            name in lacking or home_of(value).startswith("multiprocessing.")
+        ):
+            yield name, [value]
+    for module in module_origins.recorded_origins():
+        places: Mapping[str, Any] = module_state.values_of(module)
+        for path in places:
+            if f"{module}.{path}" in packed.losses.others:
+                yield f"{module}.{path}", [places[path]]
+    yield "a widget", attempt.widgets()
+    yield attempt.TIMER, attempt.timers()
+    yield from ((what, [each]) for each, what in image.activity.running().items())
+
+
+def _state_of(definition: Any) -> list[Any]:
+    """Return the state of a function or a class. Code finds a global by its name, even after an undo."""
+    if type(definition) is FunctionType:
+        return held_by(definition)
+    if issubclass(type(definition), ModuleType) or issubclass(definition, tuple) or not is_users(definition):
+        return []
+    data = (each for name, each in attributes_of_class(definition).items() if not name.endswith("_"))
+    return [*definition.__bases__, *filterfalse(callable, data)]
+
+
+def _is_closed(kind: type, roles: tuple[Role, ...] = (*_UNAFFECTED, *_TABLES)) -> bool:
+    """Return whether the parts of an instance are of no concern. An event loop leads to the whole kernel."""
+    is_shared = is_of_the_process(kind, "lakeshore.") or issubclass(kind, asyncio.AbstractEventLoop)
+    return is_shared or bool(FROZEN.for_class(kind)) or any(registry.has_role(kind, role) for role in roles)
+
+
+def _changeable(kind: Any, objects: list[Any], table: Table) -> list[Any]:
+    """Return the instances of a class for which it matters if one of two references gets a copy instead."""
+    if kind is CellType:  # a method that calls `super` has its class in one
+        return [cell for cell in objects if not all(map(callable, referents_of(kind, cell)))]
+    if (
+        kind is object
+        or issubclass(kind, DEFINITIONS)
+        or table.is_constant(kind)
+        or _is_closed(kind, _UNAFFECTED)
+    ):
+        return []
+    # https://docs.python.org/3/reference/datamodel.html#object.__hash__ reserves this for immutable values.
+    # The method of `ctypes` only raises an error.
+    has_own_hash = kind.__hash__ not in (None, object.__hash__, ctypes.Array.__hash__)
+    has_hash = has_own_hash and not CONTENTS.for_class(kind)
+    if is_users(kind):
+        return [] if has_hash and kind.__setattr__ is not object.__setattr__ else objects
+    if has_hash or hasattr(kind, "__get__"):
+        return []
+    home = sys.modules.get(getattr(kind, "__module__", ""), builtins)  # some of SWIG's types have none
+    return [obj for obj in objects if table.name_in(home, obj) is None]  # the others are pickled by name
+
+
+def _key_of(obj: Any) -> int:
+    """Return the `id` of an object, or a number that all arrays and tensors with the same memory have."""
+    while arrays.is_any_array(obj) and obj.base is not None:
+        obj = obj.base.obj if type(obj.base) is memoryview else obj.base
+    contents = CONTENTS.for_class(type(obj))
+    if contents is not None and contents.address is not None:
+        return contents.address(obj) or id(obj)
+    return arrays.address_of(obj) if arrays.is_array(obj) else id(obj)

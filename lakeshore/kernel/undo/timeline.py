@@ -22,9 +22,7 @@ from lakeshore.kernel.saving.image import Image, Packed, check_gpu, subject_of
 from lakeshore.kernel.saving.index import Damaged, Moment, index_of
 from lakeshore.kernel.saving.pythons import check_python
 from lakeshore.kernel.undo.command import Command, command_in
-from lakeshore.kernel.undo.graphs import missing_without_graphs
-from lakeshore.kernel.undo.replacing import Replacement
-from lakeshore.kernel.undo.ties import Ties, ties_in
+from lakeshore.kernel.undo.replacing import Replacement, Ties, missing_without_graphs, ties_in
 from lakeshore.tracking import accesses
 
 _WITHOUT_EFFECT: Final = re.compile(

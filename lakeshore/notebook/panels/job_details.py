@@ -12,9 +12,8 @@ from lakeshore.base.text import one_line
 from lakeshore.metrics.stacks import StackReader
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.operations.mismatch import described_workers
-from lakeshore.operations.packages import packages_text
 from lakeshore.operations.stack import stack_lines
-from lakeshore.operations.summary import listed_envelope, run_time
+from lakeshore.operations.summary import listed_envelope, packages_text, run_time
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.workers import Share, share_of

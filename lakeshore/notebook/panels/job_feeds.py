@@ -23,32 +23,29 @@ from lakeshore.job_files.kept import OutdatedReads
 from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers, shown_failures
-from lakeshore.notebook.panels.display_note import DisplayNote
 from lakeshore.notebook.panels.job_details import JobDetails
 from lakeshore.notebook.panels.job_displays import JobDisplays
 from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
-from lakeshore.notebook.panels.snapshot_notes import SnapshotNotes
+from lakeshore.notebook.panels.snapshot_notes import DisplayNote, SnapshotNotes
 from lakeshore.notebook.panels.turn_notes import GpuNote
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.render import panel as job_panel
 from lakeshore.notebook.render.queue import QueueState
-from lakeshore.notebook.render.state import PanelState
+from lakeshore.notebook.render.state import PanelState, Tail
 from lakeshore.notebook.render.sweep import SweepState, live_parts, sweep_record, sweep_text
-from lakeshore.notebook.render.tail import Tail
 from lakeshore.notebook.render.terminal import Terminal
 from lakeshore.notebook.render.text import RECORD_LINES, RECORD_ROWS, place_text, record_text, status_line
 from lakeshore.notebook.render.values import Shown, call_shown, clip, result_shown, short_repr
 from lakeshore.operations import interrupts
-from lakeshore.operations.best_values import ExtremesReader
 from lakeshore.operations.rewinds import Redraws
 from lakeshore.operations.saving import Saving, is_cell, may_have_snapshots
-from lakeshore.operations.served_queues import advice_for_member
+from lakeshore.operations.scores import ExtremesReader
 from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.status import is_present, limits_text, origin_of, queue_limits
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.operations.summary import is_resumable_call, listed_envelope
 from lakeshore.operations.sweep import Sweep
-from lakeshore.operations.takers import Takers
+from lakeshore.operations.takers import Takers, advice_for_member
 from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane

@@ -24,15 +24,13 @@ from lakeshore.base.quiet import Quiet
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.switches import quick_switches
 from lakeshore.errors import Detached, DispatchError, PlaneUnavailable, WaitTimeout
-from lakeshore.notebook.panels.busy_kernel import answer_for_panels, clicks_wait
-from lakeshore.notebook.panels.cell_outputs import CellOutputs
-from lakeshore.notebook.panels.displays import cell_header, publish
+from lakeshore.notebook.panels.busy_kernel import PAGES, answer_for_panels, clicks_wait
+from lakeshore.notebook.panels.displays import PanelOutputs, Subject, cell_header, publish
 from lakeshore.notebook.panels.job_feeds import Feed, GroupFeed, JobFeed, queue_state
-from lakeshore.notebook.panels.outputs import PanelOutputs, Subject
-from lakeshore.notebook.panels.pages import PAGES
 from lakeshore.notebook.panels.reader import recover, thread_of
 from lakeshore.notebook.panels.surface import (
     UI_THREAD,
+    CellOutputs,
     ReplacedSurface,
     Surface,
     WidgetSurface,

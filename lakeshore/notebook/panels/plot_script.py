@@ -6,7 +6,7 @@ import math
 import time
 from typing import Any, Final
 
-from lakeshore.charts.controls import has_controls, script
+from lakeshore.charts.plot import has_controls, script
 
 REPEAT_SECONDS: Final = 20.0
 """The interval at which a display repeats the script, for a page that was opened after it was sent."""

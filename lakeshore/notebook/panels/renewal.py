@@ -17,8 +17,8 @@ from lakeshore import settings
 from lakeshore.base.locks import Lock
 from lakeshore.errors import LakeshoreError
 from lakeshore.notebook.panels import busy_kernel
-from lakeshore.notebook.panels.outputs import PanelOutputs, known_outputs
-from lakeshore.notebook.panels.pages import PAGES, Wanted
+from lakeshore.notebook.panels.busy_kernel import PAGES, Wanted
+from lakeshore.notebook.panels.displays import PanelOutputs, known_outputs
 from lakeshore.notebook.planes import impatient, named_planes
 from lakeshore.planes import default
 from lakeshore.planes.base import BasePlane

@@ -2,6 +2,11 @@
 
 The UI thread owns every widget: once a widget is displayed, no other thread changes it. The thread runs in an
 empty context, so that widget messages are attributed to whichever cell is running.
+
+The outputs below a panel, in which Jupyter's own renderers draw a job's displays.
+
+A kernel cannot remove one output of a cell. An output that is no longer needed therefore becomes blank, and
+the next display takes its place.
 """
 
 from __future__ import annotations
@@ -17,7 +22,7 @@ import uuid
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from IPython.core.getipython import get_ipython
 
@@ -26,13 +31,13 @@ from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.switches import quick_switches
 from lakeshore.notebook.panels import busy_kernel
 from lakeshore.notebook.panels.allowance import Allowance, Clocks
-from lakeshore.notebook.panels.cell_outputs import CellOutputs
 from lakeshore.notebook.panels.displays import Display as Display
+from lakeshore.notebook.panels.displays import PanelOutputs
 from lakeshore.notebook.panels.displays import publish as publish
-from lakeshore.notebook.panels.outputs import PanelOutputs
 from lakeshore.notebook.render.panel import BLANK, STYLE, hiding, report_html, stand_in_html
 from lakeshore.states import State
 from lakeshore.worker import output
+from lakeshore.worker.display import Formatted, plain, size_of
 
 TICK_SECONDS = 0.1
 FIRST_TICK_SECONDS = 0.025
@@ -61,6 +66,11 @@ CATCH_UP_SECONDS = 1.0
 NO_NOTICES = "Notifications are blocked. Allow them in the browser's settings, or set LAKESHORE_NOTIFY."
 ENDED_VIEWS = 32
 """How many widgets of finished jobs stay open, so that a reloaded page can still display them."""
+REPLACE_SECONDS: Final = 0.5
+"""The pause for each output that has been replaced. A browser draws a chart again from the start."""
+OUTPUT_BYTES_PER_SECOND: Final = 1_000_000
+"""The limit for replaced outputs."""
+_NOTHING: Final = Formatted(BLANK, {})
 
 
 class Updated(Protocol):
@@ -538,3 +548,34 @@ def page_surface() -> Surface:
     except ImportError:
         return ReplacedSurface()
     return WidgetSurface(lakeshore_widgets)
+
+
+class CellOutputs:
+    """Keeps the outputs of a cell equal to a list of bundles. `make` returns a new display in that cell."""
+
+    def __init__(self, make: Callable[[], Display]) -> None:
+        self._make = make
+        self._displays: list[Display] = []
+        self._shown: list[Formatted] = []
+        self._due_at = 0.0
+
+    def show(self, outputs: Sequence[Formatted], *, last: bool = False) -> int:
+        """Send the outputs that have changed, and return their number. `last` marks the final state."""
+        wanted = [*outputs, *[_NOTHING] * (len(self._shown) - len(outputs))]
+        changed = [n for n, shown in enumerate(self._shown) if wanted[n] is not shown and wanted[n] != shown]
+        if changed and not last and time.monotonic() < self._due_at:
+            return 0
+        for n in changed:
+            self._displays[n].replace(plain(wanted[n].data), plain(wanted[n].metadata), last=last)
+        if changed:
+            n_bytes = sum(size_of(wanted[n].data) for n in changed)
+            self._due_at = (
+                time.monotonic() + REPLACE_SECONDS * len(changed) + n_bytes / OUTPUT_BYTES_PER_SECOND
+            )
+        added = wanted[len(self._shown) :]
+        for each in added:
+            display = self._make()
+            display.show(plain(each.data), plain(each.metadata))
+            self._displays.append(display)
+        self._shown = wanted
+        return len(changed) + len(added)

@@ -8,8 +8,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lakeshore.operations.gpus import gpu_wait
-from lakeshore.operations.position import IN_LINE, Position, ahead_text
-from lakeshore.operations.why import Why
+from lakeshore.operations.why import IN_LINE, Position, Why, ahead_text
 from lakeshore.planes.contract import Plane
 
 _GPUS_SECONDS: Final = 2.0

@@ -7,27 +7,19 @@ elements, spaces and separators must therefore carry the meaning, and the styles
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from itertools import groupby
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import one_line, zoned_timestamp
-from lakeshore.charts import style as chart_style
+from lakeshore.charts import picture as chart_style
+from lakeshore.charts.numbers import column_texts, number
+from lakeshore.charts.picture import sparkline
 from lakeshore.charts.plot import grouped, groups_html, has_curve
 from lakeshore.metrics.numbers import Metric
-from lakeshore.notebook.render.curves import (
-    NO_BREAK,
-    SEPARATOR,
-    choices,
-    numbers_html,
-    record_plots,
-    unplotted,
-)
-from lakeshore.notebook.render.fields import fields_table
-from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.series import Series, series_html, slide_html
+from lakeshore.notebook.render.images import Figure, Series, series_html, slide_html
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import line_html
 from lakeshore.notebook.render.text import (
@@ -61,6 +53,14 @@ HTML_BYTES = 16_000
 """Maximum size of a panel or record, excluding figures and plots. A larger panel shows less of each part."""
 _STACK_BYTES: Final = 4000
 """The most HTML that a stack may take. The outermost calls are left out first."""
+COLUMNS_SHOWN = 10
+LEFT = " align=left style=text-align:left"
+"""Left-aligns a cell. JupyterLab's stylesheet overrides the attribute, and GitHub removes the style."""
+NO_BREAK: Final = "\u00a0"
+SEPARATOR: Final = '<span class="lk-sep"> · </span>'
+"""Separates numbers if there is no stylesheet to add a gap."""
+RECORD_PLOTS, PLOT_BYTES = 3, 32_000
+"""Maximum number and total size of the plots in a record."""
 
 
 def panel_html(state: PanelState, now: float) -> str:
@@ -502,3 +502,71 @@ def more_details_html(state: PanelState) -> str:
         del calls[0]
     text = "\n".join([heading, *(["  ..."] if len(calls) < n_calls else []), *calls])
     return f'{html}<div class="lakeshore-panel mathjax_ignore tex2jax_ignore"><pre>{text}</pre></div>'
+
+
+def fields_table(rows: Sequence[Sequence[tuple[str, Any]]]) -> str:
+    """Return rows of (key, value) pairs as a table with one column for each key and aligned decimals."""
+    values = [dict(row) for row in rows]
+    # The number of steps belongs to the progress bar. A `total` that changes, or stands alone, is data.
+    hides_total = len(values) > 1 and all(
+        "step" in row and row.get("total") == values[0].get("total") for row in values
+    )
+    keys = list(dict.fromkeys(key for row in values for key in row if not (hides_total and key == "total")))
+    n_hidden = len(keys) - COLUMNS_SHOWN
+    keys = keys[:COLUMNS_SHOWN]
+    columns = [column_texts([row.get(key) for row in values]) for key in keys]
+    sides = ["" if numeric else LEFT for _, numeric in columns]
+    head = "".join(f"<th{side}>{escape(key)}" for key, side in zip(keys, sides, strict=True))
+    body = "".join(
+        "<tr>" + "".join(f"<td{side}>{escape(cell)}" for side, cell in zip(sides, cells, strict=True))
+        for cells in zip(*(cells for cells, _ in columns), strict=True)
+    )
+    more = f"<div>+{n_hidden} more keys</div>" if n_hidden > 0 else ""
+    table = f'<table><thead align="right"><tr>{head}<tbody align="right">{body}</table>'
+    return f'<div class="lk-scroll" tabindex="0">{table}{more}</div>'
+
+
+class Plots(NamedTuple):
+    """The plots of a record, the metrics that they leave out, and the numbers of shown and other plots."""
+
+    html: str
+    rest: list[Metric]
+    n_shown: int
+    n_hidden: int
+
+
+def record_plots(metrics: Mapping[str, Metric], first: str = "") -> Plots:
+    """Return as many plots as fit in a record. The plot with the key `first` leads."""
+    groups = grouped(metrics, first)
+    shown = groups[:RECORD_PLOTS]
+    while len((html := groups_html(shown)).encode()) > PLOT_BYTES:
+        shown.pop()
+    return Plots(html, unplotted(metrics, shown), len(shown), len(groups) - len(shown))
+
+
+def unplotted(metrics: Mapping[str, Metric], groups: Sequence[Sequence[Metric]]) -> list[Metric]:
+    """Return the metrics that are neither a line nor the x axis in the plots of these groups."""
+    shown = {name for group in groups for metric in group for name in (metric.key, metric.axis)}
+    return [metric for key, metric in metrics.items() if key not in shown]
+
+
+def choices(metrics: Mapping[str, Metric]) -> list[tuple[str, str]]:
+    """Return the label and the key of each plot that a user can choose."""
+    return [(clip(", ".join(each.key for each in group), 60), group[0].key) for group in grouped(metrics)]
+
+
+def numbers_html(metrics: Iterable[Metric], most: int) -> str:
+    """Return the newest value and a sparkline of up to `most` metrics."""
+    metrics = list(metrics)
+    if not metrics or not most:
+        return ""
+    cells = []
+    for metric in metrics[:most]:
+        label = f'<span class="lk-mute">{escape(clip(metric.key, 40))}</span>'
+        line = sparkline(metric) if metric.key != metric.axis else ""
+        # Non-breaking spaces keep the three parts together if there is no stylesheet.
+        parts = filter(None, [label, f"<b>{escape(number(metric.value))}</b>", line])
+        cells.append(f'<span class="lk-num">{NO_BREAK.join(parts)}</span>')
+    if len(metrics) > most:
+        cells.append(f"+{len(metrics) - most} more")
+    return f'<div class="lk-nums" style="margin:4px 0">{SEPARATOR.join(cells)}</div>'

@@ -8,8 +8,8 @@ from html import escape
 from typing import Any
 
 from lakeshore.base.text import precise_duration
-from lakeshore.notebook.render.fields import LEFT
 from lakeshore.notebook.render.panel import (
+    LEFT,
     PANEL,
     STYLE,
     caption_html,

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Set
+from collections.abc import Mapping, Set
+from typing import Any, Final
 
 import nh3
 
-from lakeshore.base.text import visible
-from lakeshore.notebook.render.images import RASTER, decode, dimensions_ok
+from lakeshore.base.text import one_line, visible
+from lakeshore.notebook.render.images import IMAGES, RASTER, decode, dimensions_ok
 
 MAX_HTML_BYTES = 64 * 1024
 """Maximum size of a display's HTML. The sanitised HTML may be twice as large."""
@@ -16,7 +17,6 @@ MAX_DEPTH = 64
 """Maximum nesting depth. Deeper tags are dropped, but their content is kept."""
 MAX_FORMATS = 8
 """Maximum number of open formatting tags, such as ``<b>``, which an HTML parser would reopen elsewhere."""
-
 _TAGS = set(
     re.findall(
         r"\w+",
@@ -36,7 +36,6 @@ _ATTRIBUTE_NAMES = frozenset().union(*_ATTRIBUTES.values())
 _DROPPED_WITH_CONTENT = set(
     re.findall(r"\w+", "script style title textarea template noscript iframe object svg math")
 )
-
 _VOID = frozenset({"br", "hr", "img"})
 _FORMATS = frozenset({"b", "code", "em", "i", "s", "small", "strong", "u"})
 _TABLE = frozenset({"table", "thead", "tbody", "tfoot", "tr", "td", "th", "caption"})
@@ -55,7 +54,6 @@ _ENDED_BY: dict[str, Set[str]] = {
     "tfoot": _SECTIONS,
 }
 """Maps a tag to the open tags that it closes implicitly, because their end tags are optional."""
-
 _TOKEN = re.compile(
     r"(?P<text>[^<]+)"
     r"|<!--(?s:.*?)(?:-->|\Z)"  # a comment
@@ -65,6 +63,25 @@ _TOKEN = re.compile(
     r"|(?P<sign><)"
 )
 _ATTRIBUTE = re.compile(r"([^\s\"'<>/=]+)(?:\s*=\s*(?:\"([^\"]*)\"|'([^']*)'|([^\s\"'>]+)))?")
+_IN_HTML: Final = {
+    "scripts": re.compile(r"<script\b|\son[a-z]{3,20}=", re.IGNORECASE),
+    "styles": re.compile(r"<style\b|\sstyle=", re.IGNORECASE),
+    "links": re.compile(r"<a\s", re.IGNORECASE),
+    "audio": re.compile(r"<audio\b", re.IGNORECASE),
+    "video": re.compile(r"<video\b", re.IGNORECASE),
+    "frames": re.compile(r"<(?:iframe|object|embed)\b", re.IGNORECASE),
+    "drawings": re.compile(r"<(?:svg|canvas)\b", re.IGNORECASE),
+    "formulas": re.compile(r"<math\b", re.IGNORECASE),
+    "controls": re.compile(r"<(?:input|button|select)\b", re.IGNORECASE),
+    "remote images": re.compile(r"""\ssrc=["']?https?:[^\s>]{1,300}\.(?:png|jpe?g|gif|svg)""", re.IGNORECASE),
+}
+_BY_TYPE: Final = {
+    "javascript": "scripts",
+    "text/html": "HTML",
+    "text/latex": "the typesetting",
+    "application/pdf": "a PDF document",
+}
+"""The words for a MIME type, by a part of its name."""
 
 
 def sanitise(html: str) -> str:
@@ -156,3 +173,19 @@ def _allowed_attributes(text: str) -> str:
             value = (double or single or bare).replace('"', "&quot;").replace("<", "&lt;")
             out.append(f' {name.lower()}="{value}"')
     return "".join(out)
+
+
+def removed_from_html(html: str) -> list[str]:
+    """Return the kinds of content that `sanitise` removes from HTML."""
+    html = html[:MAX_HTML_BYTES]
+    kinds = [kind for kind, pattern in _IN_HTML.items() if pattern.search(html)]
+    if 'class="dataframe"' in html and "styles" in kinds:  # a panel has its own styles for a plain table
+        kinds.remove("styles")
+    return kinds
+
+
+def unrendered(data: Mapping[Any, Any]) -> list[str]:
+    """Return the words for the forms of a bundle that only Jupyter's renderers can draw."""
+    mimes = [str(mime) for mime in data if mime not in ("text/plain", *IMAGES)][:4]
+    words = (next((text for part, text in _BY_TYPE.items() if part in mime), mime) for mime in mimes)
+    return [one_line(text, 60) for text in dict.fromkeys(words)]

@@ -20,17 +20,16 @@ from lakeshore.charts.picture import key_html
 from lakeshore.charts.plot import FEWEST_POINTS, plot_html
 from lakeshore.metrics.names import Goal, quantity
 from lakeshore.metrics.numbers import is_number
-from lakeshore.notebook.render.fields import LEFT
-from lakeshore.notebook.render.panel import PANEL, STYLE, counts_html, notes_html, state_html
+from lakeshore.notebook.render.panel import LEFT, PANEL, STYLE, counts_html, notes_html, state_html
 from lakeshore.notebook.render.text import TEXT_BYTES, counts_text, fitted
 from lakeshore.notebook.render.values import clip
-from lakeshore.operations.best_values import Extremes
 from lakeshore.operations.code_changes import CodeChange, Line, code_changes
 from lakeshore.operations.continuations import continuation_notes
 from lakeshore.operations.interrupts import is_interrupted
 from lakeshore.operations.ranked_effects import Effects
 from lakeshore.operations.ranking import Column, Ranking, sorted_rows
 from lakeshore.operations.saving import is_cell, may_have_snapshots
+from lakeshore.operations.scores import Extremes
 from lakeshore.operations.summary import run_time_text
 from lakeshore.operations.sweep import SweepJob
 from lakeshore.states import TERMINAL, State

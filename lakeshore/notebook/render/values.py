@@ -22,8 +22,7 @@ from lakeshore.charts.numbers import number
 from lakeshore.errors import LakeshoreError
 from lakeshore.metrics.numbers import as_float, is_number
 from lakeshore.notebook.render.images import IMAGES, RASTER, Figure, as_bytes, raster, refused, shrunk, svg
-from lakeshore.notebook.render.removed import removed_from_html, unrendered
-from lakeshore.notebook.render.sanitise import MAX_HTML_BYTES, sanitise
+from lakeshore.notebook.render.sanitise import MAX_HTML_BYTES, removed_from_html, sanitise, unrendered
 from lakeshore.wire.arguments import outline
 from lakeshore.worker.display import is_rich
 

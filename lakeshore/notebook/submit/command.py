@@ -37,9 +37,8 @@ from lakeshore.functions.thunk import TRIAL, Thunk, thunk
 from lakeshore.notebook import job_refs, windows
 from lakeshore.notebook.origin import origin
 from lakeshore.notebook.submit import failed, hints, planner, source
-from lakeshore.notebook.submit.assigning import assign_ids, variables_of
 from lakeshore.notebook.submit.duplicates import duplicate_note
-from lakeshore.notebook.submit.following import existing_key_note, follow
+from lakeshore.notebook.submit.following import assign_ids, existing_key_note, follow, variables_of
 from lakeshore.notebook.tables import Table, say
 from lakeshore.operations.members import Members
 from lakeshore.operations.ownership import own_key
@@ -179,7 +178,7 @@ def _add_files(calls: list[Call], queue: str, plane: Plane) -> None:
         return
     from lakeshore.cells.clients.opened_files import opened_files  # local jobs do not need these
     from lakeshore.shipping.shipment import Shipment
-    from lakeshore.shipping.standby_limits import limits_for
+    from lakeshore.shipping.standby import limits_for
 
     used = [part for call in calls for part in (call.fn, *call.args, *call.kwargs.values())]
     used += opened_files(used)

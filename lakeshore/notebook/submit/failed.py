@@ -13,7 +13,7 @@ from IPython.core.error import UsageError
 
 from lakeshore.base.text import age, plural
 from lakeshore.cells.arrays import Anchors
-from lakeshore.cells.pickling.hashers import try_to_read
+from lakeshore.cells.pickling.changes import try_to_read
 from lakeshore.cells.pickling.input_digests import InputProbe
 from lakeshore.cells.pickling.table import Table, without_collections
 from lakeshore.functions.source import qualname_of

@@ -10,6 +10,7 @@ from typing import Any
 
 from lakeshore.base.text import age, first_line
 from lakeshore.notebook import job_refs
+from lakeshore.notebook.submit.planner import Plan
 from lakeshore.operations.interrupts import is_interrupted
 from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.summary import name_of
@@ -63,3 +64,18 @@ def existing_key_note(plane: Plane, key: str | None, id: str, *, has_changed: bo
     if row["state"] in ("failed", "cancelled"):
         line += f". Run the existing job again with %lakeshore requeue {id}"
     return line
+
+
+def variables_of(plan: Plan, options: argparse.Namespace) -> list[str]:
+    """Return the names under which the magics find the jobs of a cell."""
+    return [name for name in (*plan.targets, options.out) if name]
+
+
+def assign_ids(namespace: dict[str, Any], plan: Plan, options: argparse.Namespace, shape: Any) -> None:
+    """Give the notebook the ids of a cell's jobs. A whole cell leaves its own variables unchanged."""
+    is_whole = plan.shape == "cell"
+    for name in plan.targets if is_whole else ():
+        job_refs.remember(name, shape, job_refs.ids_in(namespace.get(name)))
+    names = [name for name in (*(() if is_whole else plan.targets), options.out, "_lakeshore") if name]
+    job_refs.forget(names)
+    namespace.update(dict.fromkeys(names, shape))

@@ -11,10 +11,10 @@ from lakeshore.planes.base.journals import (
 from lakeshore.planes.base.plane import (
     BasePlane,
     capabilities,
+    end_each,
     existing_row,
     stores_content,
 )
-from lakeshore.planes.base.workers import end_each
 
 __all__ = [
     "ANSWER_BYTES",

@@ -2,35 +2,338 @@
 
 from __future__ import annotations
 
+import contextlib
+import math
+import time
 from collections import ChainMap
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
-from lakeshore.errors import job_not_found
-from lakeshore.planes.base.core import CorePlane, not_supported
+from lakeshore.errors import DispatchError, PlaneUnavailable, job_not_found
+from lakeshore.planes.base.core import CorePlane, finished_states, not_supported
 from lakeshore.planes.base.journals import JournalPlane
-from lakeshore.planes.base.rules import RulePlane
-from lakeshore.planes.base.space import SpacePlane
-from lakeshore.planes.base.workers import WorkerPlane
 from lakeshore.planes.contract import (
+    Claimed,
+    ClaimSpec,
+    Ended,
+    Ending,
     JobRow,
+    Need,
     Plane,
     check_bytes,
     check_held,
     check_id,
+    check_name,
     check_number,
     check_tags,
     check_whole,
+    ids_of,
 )
+from lakeshore.planes.holders import Holder
+from lakeshore.planes.limits import Limits, NameLimits, check_changes
 from lakeshore.planes.owners import OwnerCount
 from lakeshore.planes.search import Listing
-from lakeshore.states import State
+from lakeshore.states import TERMINAL, State
 
 if TYPE_CHECKING:
+    from lakeshore.inventory import Inventory
     from lakeshore.planes.content.store import ContentStore
     from lakeshore.planes.health import Finding, Measure
     from lakeshore.planes.remote import RemotePlane
+    from lakeshore.planes.schedules import Schedule
+    from lakeshore.planes.space import Removal, Space
+    from lakeshore.planes.workers import DescribedWorker
+
+
+class SpacePlane(CorePlane):
+    """The part of `BasePlane` that measures and deletes stored data."""
+
+    _pruned_owner: str | None = None
+    """If this is set, `prune`, `prunable` and `drop_superseded` apply only to the jobs of this owner."""
+
+    @contextlib.contextmanager
+    def pruning_only(self, owner: str | None) -> Iterator[Self]:
+        """Yield a plane on which `prune`, `prunable` and `drop_superseded` apply to the jobs of one owner.
+
+        None means all jobs. Outside this block, they apply to the jobs of a personal token's user.
+        """
+        earlier = self._pruned_owner
+        self._pruned_owner = owner
+        try:
+            yield self
+        finally:
+            self._pruned_owner = earlier
+
+    def compact(self) -> None:
+        """Reclaim the disk space of deleted jobs, if that is worthwhile and possible from this process."""
+
+    def space(self, n_jobs: int = 5) -> Space:
+        """Return the size of the store, the free space of its disk, and up to `n_jobs` of its largest jobs.
+
+        Like the next four methods, this raises `NotSupported` on a control plane that is too old.
+        """
+        return self._space(check_whole(n_jobs, "n_jobs", 0))
+
+    def prunable(self, older_than: float, states: Iterable[str] = tuple(sorted(TERMINAL))) -> Removal:
+        """Return what `prune` would delete."""
+        return self._prunable(check_number(older_than, "older_than", minimum=0), finished_states(states))
+
+    def delete(self, ids: Iterable[str], *, dry_run: bool = False) -> Removal:
+        """Delete finished jobs as `prune` does, but by id. Ids that do not exist are ignored."""
+        return self._delete(list(dict.fromkeys(ids_of(ids, "ids"))), bool(dry_run))
+
+    def drop_superseded(self, *, dry_run: bool = False) -> Removal:
+        """Delete the large variables and snapshots of the cells that have succeeded again since.
+
+        The jobs stay, and get the tag `planes.space.DROPPED_TAG`. Data that anything else uses stays too.
+        """
+        return self._drop_superseded(bool(dry_run))
+
+    def delete_unknown_files(self, older_than: float, *, dry_run: bool = False, quick: bool = False) -> int:
+        """Delete the large data and stored files that the database does not list, and return their size.
+
+        With `quick`, a server leaves out the files in an object store, which is slow to list.
+        """
+        seconds = check_number(older_than, "older_than", minimum=0)
+        return self._delete_unknown_files(seconds, bool(dry_run), bool(quick))
+
+    def _space(self, n_jobs: int) -> Space:
+        raise not_supported("space")
+
+    def _prunable(self, older_than: float, states: list[str]) -> Removal:
+        raise not_supported("prunable")
+
+    def _delete(self, ids: list[str], dry_run: bool) -> Removal:
+        raise not_supported("delete")
+
+    def _drop_superseded(self, dry_run: bool) -> Removal:
+        raise not_supported("drop_superseded")
+
+    def _delete_unknown_files(self, older_than: float, dry_run: bool, quick: bool) -> int:
+        raise not_supported("delete_unknown_files")
+
+
+class WorkerPlane(CorePlane):
+    """The part of `BasePlane` that handles inventories, holders and batches of jobs."""
+
+    def would_take(self, worker_id: str, inv_id: str) -> bool:
+        """Return whether a worker accepts a job in its queue. Some SQLite workers accept only a subset."""
+        return True
+
+    def has_jobs_for(self, worker_id: str, queue: str) -> bool:
+        """Return whether the queue contains a job that this worker accepts, even if it is not due yet."""
+        return self.count(queue, State.QUEUED) > 0
+
+    def describe_worker(self, worker_id: str, inventory: Inventory | None) -> None:
+        """Send an inventory with the future claims of a worker, or stop doing so. This does not block."""
+
+    def announce_worker(self, queue: str, worker_id: str) -> None:
+        """Record that a worker is present, and its inventory, without claiming a job.
+
+        This raises `NotSupported` on a control plane that is too old.
+        """
+
+    def described_workers(self, queue: str) -> list[DescribedWorker]:
+        """Return the workers of a queue that have reported an inventory, and poll for jobs or run one.
+
+        Raises
+        ------
+        NotSupported
+            If the plane is a control plane that is too old.
+        """
+        return []
+
+    def holders(self) -> list[Holder]:
+        """Return the living workers that keep a notebook's process.
+
+        Like the next three methods, this raises `NotSupported` on a control plane that is too old.
+        """
+        return []
+
+    def report_holder(self, holder: Holder) -> bool:
+        """Record that a slot keeps a process, and return whether it was released. The record expires."""
+        return False
+
+    def forget_holder(self, queue: str, worker_id: str) -> None:
+        """Record that a slot no longer keeps a process."""
+
+    def release_holder(self, queue: str, worker_id: str, process: str) -> bool:
+        """Ask a slot to end a process that it keeps. Return False if it keeps no such process."""
+        return False
+
+    def end_many(
+        self,
+        worker_id: str,
+        endings: Sequence[tuple[Claimed, Ending]],
+        *,
+        next: ClaimSpec | None = None,
+        n: int = 1,
+    ) -> Ended:
+        """Complete several jobs and claim up to `n` others, in one transaction if the plane supports that.
+
+        Each job is completed as by `ack`, `nack` or `release`, even if another completion is rejected. Like
+        those methods, this one is safe to retry.
+
+        If `n` is greater than 1, the jobs are claimed as a batch, for a worker that runs them sequentially.
+        As soon as one job takes longer than a few milliseconds, the worker releases the jobs that it has not
+        started, and calls `heartbeat` for the running job, which tells the plane that the job has started.
+        Until then, a job in a batch is counted as queued, and an expired lease counts as neither an attempt
+        nor a loss. Such a job can be cancelled. A job whose lease has expired is never claimed in a batch.
+
+        The default implementation completes the jobs one at a time, and claims at most one job.
+        """
+        return end_each(self, worker_id, endings, next)
+
+
+def end_each(
+    plane: Plane, worker_id: str, endings: Sequence[tuple[Claimed, Ending]], next: ClaimSpec | None
+) -> Ended:
+    """Complete jobs one at a time with `ack`, `nack` and `release`. The last call claims the next job."""
+    claims: list[Claimed | None] = []
+    refused: dict[str, DispatchError] = {}
+    for claimed, ending in endings:
+        claim: dict[str, Any] = {"inv_id": claimed.id, "worker_id": worker_id, "fence": claimed.fence}
+        following = next if claimed is endings[-1][0] else None
+        try:
+            if ending.verb == "ack":
+                claims.append(plane.ack(**claim, result=ending.result, frame=ending.frame, next=following))
+            elif ending.verb == "nack":
+                failure: dict[str, Any] = {
+                    "error": ending.error,
+                    "retry": ending.retry,
+                    "delay": ending.delay,
+                }
+                claims.append(plane.nack(**claim, **failure, frame=ending.frame, next=following))
+            else:
+                plane.release(**claim)
+        except PlaneUnavailable:
+            raise
+        except DispatchError as exc:
+            refused[claimed.id] = exc
+    return Ended([job for job in claims if job is not None], refused)
+
+
+class RulePlane(CorePlane):
+    """The part of `BasePlane` that handles dependencies, limits and schedules."""
+
+    def needs(self, inv_id: str) -> list[Need]:
+        """Return the dependencies of a job with their states, including those that have finished."""
+        return self._read_needs(check_id(inv_id))
+
+    def limits(self, queue: str | None = None) -> dict[str, Limits]:
+        """Return the limits of one queue or of all queues, by queue. Queues without limits are omitted."""
+        return self._read_limits(None if queue is None else check_name(queue, "queue"))
+
+    def set_limits(self, queue: str, limits: Limits) -> None:
+        """Limit or pause a queue for all workers of the store. The limits of job names are not changed."""
+        self._set_limits(check_name(queue, "queue"), limits)
+
+    def change_limits(self, queue: str, changes: Mapping[str, Any], name: str | None = None) -> None:
+        """Change some of a queue's ``running``, ``per_minute`` and ``paused``, or the first two of a name.
+
+        Stores do this in one transaction, so concurrent changes are not lost. Other planes read, then write.
+        """
+        check_name(queue, "queue")
+        if name is not None:
+            check_name(name, "name")
+        check_changes(changes, name)
+        self._change_limits(queue, changes, name)
+
+    def set_name_limits(self, queue: str, name: str, limits: NameLimits) -> None:
+        """Limit the jobs with a given name in a queue. ``NameLimits()`` removes their limits."""
+        self._set_name_limits(check_name(queue, "queue"), check_name(name, "name"), limits)
+
+    def schedules(self) -> list[Schedule]:
+        """Return all schedules, sorted by name."""
+        raise not_supported("schedules")
+
+    def set_schedule(self, schedule: Schedule) -> float:
+        """Add a schedule, or replace the one with the same name, and return its next scheduled time.
+
+        Raises
+        ------
+        ValueError
+            If the cron expression or the time zone is invalid, or if the expression never matches.
+        """
+        return self._set_schedule(_check_schedule(schedule))
+
+    def swap_schedule(self, schedule: Schedule, expected: bytes | None) -> float | None:
+        """Call `set_schedule` only if the stored schedule with the same name has the envelope `expected`.
+
+        If `expected` is None, no such schedule may exist. If the condition does not hold, nothing changes and
+        None is returned. Stores do this in one transaction. Other planes read, then write.
+        """
+        return self._swap_schedule(_check_schedule(schedule), expected)
+
+    def pause_schedule(self, name: str, paused: bool = True) -> bool:
+        """Pause a schedule, or resume it from its next scheduled time. Return False if it does not exist.
+
+        Stores do this in one transaction. Other planes read, then write.
+        """
+        return self._pause_schedule(check_name(name, "name"), paused)
+
+    def remove_schedule(self, name: str) -> bool:
+        """Remove a schedule but keep its jobs. Return False if it does not exist."""
+        return self._remove_schedule(check_name(name, "name"))
+
+    def submit_due(self) -> float:
+        """Submit the jobs of schedules that are due. Any number of workers and servers may call this.
+
+        Returns
+        -------
+        float
+            Seconds until the next schedule is due, or infinity if there is none.
+        """
+        return math.inf
+
+    def _read_needs(self, inv_id: str) -> list[Need]:
+        raise not_supported("needs")
+
+    def _read_limits(self, queue: str | None) -> dict[str, Limits]:
+        raise not_supported("limits")
+
+    def _set_limits(self, queue: str, limits: Limits) -> None:
+        raise not_supported("set_limits")
+
+    def _change_limits(self, queue: str, changes: Mapping[str, Any], name: str | None) -> None:
+        before = self.limits(queue).get(queue, Limits())
+        if name is None:
+            self.set_limits(queue, replace(before, **changes))
+        else:
+            self.set_name_limits(queue, name, replace(before.names.get(name, NameLimits()), **changes))
+
+    def _set_name_limits(self, queue: str, name: str, limits: NameLimits) -> None:
+        raise not_supported("set_name_limits")
+
+    def _set_schedule(self, schedule: Schedule) -> float:
+        raise not_supported("set_schedule")
+
+    def _swap_schedule(self, schedule: Schedule, expected: bytes | None) -> float | None:
+        stored = {each.name: each.envelope for each in self.schedules()}
+        return self.set_schedule(schedule) if stored.get(schedule.name) == expected else None
+
+    def _pause_schedule(self, name: str, paused: bool) -> bool:
+        for schedule in self.schedules():
+            if schedule.name == name:
+                self.set_schedule(replace(schedule, paused=paused))
+                return True
+        return False
+
+    def _remove_schedule(self, name: str) -> bool:
+        raise not_supported("remove_schedule")
+
+
+def _check_schedule(schedule: Schedule) -> Schedule:
+    """Return a schedule that may be stored, or raise `ValueError`."""
+    from lakeshore.planes.schedules import check_schedule  # a job's process does not need it
+
+    check_name(schedule.name, "name")
+    check_name(schedule.queue, "queue")
+    check_bytes(schedule.envelope, "envelope")
+    check_schedule(schedule, time.time())
+    return schedule
 
 
 class OwnerPlane(CorePlane):

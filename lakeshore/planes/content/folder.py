@@ -6,6 +6,22 @@ Where there are no locks, as on Windows, a writer moves that file to a name of i
 
 A file with the wrong size or bytes is never deleted for that reason, because it may still be being copied
 here. It only counts as absent, so the next writer of its content replaces it.
+
+Repair the content files that lakeshore 0.4.0 stored without their last byte on Windows.
+
+That version flushed each file in text mode, which removes a final Ctrl-Z. See `lakeshore.base.posix.opened`.
+
+Let the processes of a machine share one verification of a content file.
+
+The process that writes a file verifies it, and then sets its modification time to the present, with a
+checksum in the digits below a millisecond. That needs no space, and any later change to the file breaks it. A
+copy of the file, another machine, a reboot and a file system with coarser times all see no valid seal.
+
+Keep a download cache within its size limit and within the free space of its disk.
+
+Listing a large cache takes longer than a download. Each process therefore adds its own downloads to the size
+that it last found, and lists the cache again only if it may have to evict files, or has added a twentieth of
+what the cache may hold. That bounds the error that the downloads of other processes cause.
 """
 
 from __future__ import annotations
@@ -21,18 +37,27 @@ import sys
 import tempfile
 import time
 import weakref
+import zlib
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, NamedTuple
 
 from lakeshore.base import posix
 from lakeshore.base.caching import remember
+from lakeshore.base.processes.identity import boot_id
 from lakeshore.base.text import size
 from lakeshore.errors import ContentError
-from lakeshore.planes.blobs import FULL, SCRATCH, FolderStore, file_bytes, free_bytes, sync, try_lock
-from lakeshore.planes.content import cache
-from lakeshore.planes.content.last_byte import restore_last_byte
-from lakeshore.planes.content.seal import is_sealed, seal
+from lakeshore.planes.blobs import (
+    FULL,
+    SCRATCH,
+    FolderStore,
+    file_bytes,
+    free_bytes,
+    read_parts,
+    sync,
+    try_lock,
+)
 from lakeshore.wire.content import NAME, name_of, new_hash, size_of
 from lakeshore.wire.large import Source
 
@@ -64,14 +89,20 @@ _CHECK_SECONDS: Final = 600.0
 _SETTLED_NS: Final = 20_000_000
 """Two writes within this many nanoseconds may share a timestamp, so checks of newer files are not cached."""
 _MOST_CHECKED: Final = 10_000
-
 Piece = bytes | memoryview
 Pieces = Callable[[int], Iterable[Piece]]
 """Returns the bytes of a content from a given offset."""
 Progress = Callable[[int], object]
 """Called with the number of bytes transferred so far. An exception that it raises aborts the transfer."""
-
 _checked: dict[tuple[Path, int, int], float] = {}
+_CTRL_Z: Final = b"\x1a"
+_MILLISECOND_NS: Final = 10**6
+_SEALING_NS: Final = 3 * _MILLISECOND_NS
+"""A later change of status is not the sealing, but may be a program that has restored the time."""
+_boot_id = functools.cache(boot_id)
+_SPARED_BYTES: Final = 1024**3
+"""The free space that a cache leaves to other programs, if its disk has at least twice as much."""
+_STEPS: Final = 20
 
 
 class Mismatch(ContentError):
@@ -160,7 +191,7 @@ class ContentFolder:
             # The free space that a disk reports ignores quotas, and other programs may have used it since.
             if self.cache_bytes is None or error.errno not in FULL:
                 raise
-            cache.make_room(self.path.parent, 0, size_of(name), _evict)
+            make_room(self.path.parent, 0, size_of(name), _evict)
             self._fill(name, pieces, progress)
 
     def _fill(self, name: str, pieces: Pieces, progress: Progress) -> None:
@@ -351,7 +382,7 @@ class ContentFolder:
         """Make room for the rest of a content. A store can only fail before it fills the disk in vain."""
         rest = size_of(name) - self.received(name)
         if self.cache_bytes is not None:
-            cache.make_room(self.path.parent, self.cache_bytes, rest, _evict)
+            make_room(self.path.parent, self.cache_bytes, rest, _evict)
         elif rest + _DATABASE_BYTES > free_bytes(self.path):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -424,3 +455,98 @@ def _map(descriptor: int, length: int) -> memoryview:
     memory = (ctypes.c_ubyte * length).from_address(address)
     weakref.finalize(memory, libc.munmap, address, length).atexit = False
     return memoryview(memory).cast("B")
+
+
+def restore_last_byte(path: Path) -> None:
+    """Add a Ctrl-Z to a content file, if the hash in its name proves that nothing else is wrong."""
+    size = size_of(path.name)
+    if file_bytes(path) != size - 1:
+        return
+    with contextlib.suppress(OSError), path.open("r+b") as file:  # the caller reports a file that stays short
+        digest = new_hash(size)
+        for part in read_parts(file, size - 1):
+            digest.update(part)
+        digest.update(_CTRL_Z)
+        if f"{digest.hexdigest()}-{size}" == path.name:
+            file.write(_CTRL_Z)  # at a fixed offset, since another process may be repairing the file too
+
+
+def seal(path: Path) -> None:
+    """Record that a file has just been verified."""
+    with contextlib.suppress(OSError):  # its readers then verify it again
+        checksum = _checksum(path, path.stat())
+        now = time.time_ns()
+        os.utime(path, ns=(now, now - (now - checksum) % _MILLISECOND_NS))
+
+
+def is_sealed(path: Path, found: os.stat_result, within: float) -> bool:
+    """Return whether this machine has verified a file within some seconds, and it has not changed since."""
+    if not 0 <= time.time_ns() - found.st_mtime_ns < within * 1e9:
+        return False
+    if found.st_ctime_ns - found.st_mtime_ns > _SEALING_NS:
+        return False
+    return found.st_mtime_ns % _MILLISECOND_NS == _checksum(path, found)
+
+
+def _checksum(path: Path, found: os.stat_result) -> int:
+    """Return a number of nanoseconds below a millisecond. It is never 0, which coarse clocks always give."""
+    return 1 + zlib.crc32(f"{_boot_id()} {found.st_ino} {path.name}".encode()) % (_MILLISECOND_NS - 1)
+
+
+class CachedFile(NamedTuple):
+    """A complete or incomplete download. The least recently used file sorts first."""
+
+    used_at: float
+    size_bytes: int
+    path: str
+
+
+@dataclass(slots=True)
+class _Estimate:
+    listed_bytes: int
+    added_bytes: int = 0
+
+
+_estimates: dict[Path, _Estimate] = {}
+
+
+def cached_files(root: Path) -> list[CachedFile]:
+    """List the files of all namespaces in a cache."""
+    files = []
+    for folder in root.glob("*/"):
+        with contextlib.suppress(OSError), os.scandir(folder) as entries:
+            for entry in entries:
+                if NAME.fullmatch(entry.name.removesuffix(".part")):
+                    with contextlib.suppress(FileNotFoundError):  # it was evicted meanwhile
+                        found = entry.stat()
+                        used_at = max(found.st_atime, found.st_mtime)
+                        files.append(CachedFile(used_at, found.st_size, entry.path))
+    return files
+
+
+def cache_capacity(root: Path, limit_bytes: int, used_bytes: int) -> int:
+    """Return the size that a cache may reach, given its limit and the free space of its disk."""
+    available = free_bytes(root) + used_bytes
+    return min(limit_bytes, max(available - _SPARED_BYTES, available // 2))
+
+
+def make_room(root: Path, limit_bytes: int, n_bytes: int, evict: Callable[[Path], bool]) -> None:
+    """Evict the least recently used files until `n_bytes` more fit. `evict` returns whether it did so."""
+    estimate = _estimates.get(root)
+    if estimate is not None:
+        used = estimate.listed_bytes + estimate.added_bytes
+        most = cache_capacity(root, limit_bytes, used)
+        estimate.added_bytes += n_bytes
+        if used + n_bytes <= most and estimate.added_bytes <= most // _STEPS:
+            return
+    files = cached_files(root)
+    used = sum(file.size_bytes for file in files)
+    most = cache_capacity(root, limit_bytes, used)
+    if used + n_bytes > most:
+        target = most - most // _STEPS  # so that the next downloads need no listing
+        for file in sorted(files):
+            if used + n_bytes <= target:
+                break
+            if evict(Path(file.path)):
+                used -= file.size_bytes
+    _estimates[root] = _Estimate(used + n_bytes)

@@ -4,6 +4,10 @@ Content is kept as long as something uses it. A writer first records its use wit
 missing data, and only then commits the job, frame or result that refers to it. A prune therefore cannot
 remove the content in between, and no row refers to content that is not on disk. Every reader verifies the
 bytes against the hash in their name.
+
+Copy content into this machine's cache while it is uploaded.
+
+Workers on this machine then need no download, and a later version of an array can be compared with it.
 """
 
 from __future__ import annotations
@@ -13,9 +17,11 @@ import errno
 import hashlib
 import os
 import tempfile
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -28,10 +34,10 @@ from lakeshore.planes.content.folder import (
     Mismatch,
     Piece,
     Progress,
+    cache_capacity,
     no_progress,
     shown,
 )
-from lakeshore.planes.content.local_copy import copying
 from lakeshore.planes.content.progress import Bar
 from lakeshore.wire.content import name_of, size_of
 from lakeshore.wire.large import Source
@@ -326,3 +332,39 @@ def _temporary_cache() -> Path:
         f"cannot create a cache directory in LAKESHORE_HOME or at {root}. Set LAKESHORE_CACHE to a writable "
         "directory."
     )
+
+
+class _Abandoned(Exception):
+    """The upload has failed or was interrupted."""
+
+
+@contextlib.contextmanager
+def copying(folder: ContentFolder, sources: Mapping[str, Source]) -> Iterator[None]:
+    """Copy content into a cache during the block. Content that cannot be copied is left out."""
+    is_abandoned = threading.Event()
+
+    def check(done: int) -> None:
+        if is_abandoned.is_set():
+            raise _Abandoned
+
+    def copy() -> None:
+        with contextlib.suppress(OSError, MemoryError, DispatchError, _Abandoned):
+            for name, source in sources.items():
+                if not folder.has(name) and _fits(folder, source.size):
+                    folder.fill(name, partial(source.pieces, most=PIECE_BYTES), check)
+
+    thread = threading.Thread(target=copy, name="lakeshore-cache", daemon=True)
+    with contextlib.suppress(RuntimeError):  # the process is exiting, or may start no more threads
+        thread.start()
+    try:
+        yield
+        if thread.is_alive():
+            thread.join()  # the caller may change the data next
+    finally:
+        is_abandoned.set()
+
+
+def _fits(folder: ContentFolder, n_bytes: int) -> bool:
+    """Return whether a content is worth its space, which nothing on this machine may ever need."""
+    folder.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return n_bytes <= cache_capacity(folder.path.parent, folder.cache_bytes or 0, 0)

@@ -6,17 +6,29 @@ serves both blocking callers and event loops. See `BlockingTransport` in connect
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+import math
+import secrets
+import time
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import asdict, replace
 from pathlib import Path, PurePath
-from typing import Any
+from typing import Any, Final, cast
 
 from lakeshore import settings
 from lakeshore.base import posix
+from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes import protocol
+from lakeshore.planes.base import Newest
+from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder, Piece
+from lakeshore.planes.content.store import ContentStore, Use, cache_of
 from lakeshore.planes.contract import (
+    CHECKPOINT_SUFFIX,
+    SIBLINGS,
     Claimed,
     ClaimSpec,
+    JobRow,
+    Need,
     check_claim,
     check_id,
     check_name,
@@ -26,16 +38,251 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.hosted import HostedPlane
 from lakeshore.planes.http.access import Address, Secret, origin, stored_token
+from lakeshore.planes.http.base import FrameCounters, HttpBase
 from lakeshore.planes.http.client import HttpClient
-from lakeshore.planes.http.connection import AsyncTransport, HttpxConnection, Tunnel
-from lakeshore.planes.http.content import RemoteContent
+from lakeshore.planes.http.connection import AsyncTransport, HttpxConnection, Tunnel, run
 from lakeshore.planes.http.files import FileTransfers
-from lakeshore.planes.http.frame_counters import FrameCounters
 from lakeshore.planes.http.jobs import HttpJobs
-from lakeshore.planes.http.journals import HttpJournals
-from lakeshore.planes.http.rules import HttpRules
-from lakeshore.planes.http.stream import JournalStream
+from lakeshore.planes.http.stream import JournalStream, iterate
 from lakeshore.planes.http.workers import HttpWorkers
+from lakeshore.planes.limits import Limits, NameLimits
+from lakeshore.planes.remote import Looked
+from lakeshore.planes.schedules import Schedule
+from lakeshore.wire.content import size_of
+from lakeshore.wire.large import LARGE
+
+_LARGEST_PUT: Final = 32 * 1024 * 1024
+_RELEASE_SECONDS: Final = 3.0
+"""The seconds that a failed or interrupted submit tries to release its upload, which otherwise expires."""
+
+
+class HttpRules(HttpBase):
+    """The part of `HttpDispatch` that handles dependencies, limits and schedules."""
+
+    _next_due = math.inf
+
+    def _read_needs(self, inv_id: str) -> list[Need]:
+        return self._read_rows("needs", Need, self._ask("needs", list, "needs", protocol.NEEDS, id=inv_id))
+
+    def _read_limits(self, queue: str | None) -> dict[str, Limits]:
+        rows = self._ask("limits", dict, "limits", protocol.LIMITS, {"queue": queue})
+        limits = {}
+        for (its_queue, row), own in zip(
+            rows.items(), self._read_rows("limits", Limits, rows.values()), strict=True
+        ):
+            names = self._client.read_field("limits", row, "names", dict)
+            of_names = self._read_rows("limits", NameLimits, names.values())
+            limits[its_queue] = replace(own, names=dict(zip(names, of_names, strict=True)))
+        return limits
+
+    def _set_limits(self, queue: str, limits: Limits) -> None:
+        body = {"queue": queue, **asdict(limits)}
+        del body["names"]
+        self._request("set_limits", protocol.SET_LIMITS, body)
+
+    def _change_limits(self, queue: str, changes: Mapping[str, Any], name: str | None) -> None:
+        body = {**changes, "queue": queue}
+        if name is not None:
+            body["name"] = name
+        self._request("change_limits", protocol.CHANGE_LIMITS, body)
+
+    def _set_name_limits(self, queue: str, name: str, limits: NameLimits) -> None:
+        self._request(
+            "set_name_limits", protocol.SET_NAME_LIMITS, {"queue": queue, "name": name, **asdict(limits)}
+        )
+
+    def schedules(self) -> list[Schedule]:
+        """Return all schedules, sorted by name."""
+        rows = self._ask("schedules", list, "schedules", protocol.SCHEDULES)
+        schedules = self._read_rows("schedules", Schedule, rows)
+        schedules = [replace(each, tags=tuple(each.tags)) for each in schedules]
+        self._next_due = min((each.next_at for each in schedules if not each.paused), default=math.inf)
+        return schedules
+
+    def _set_schedule(self, schedule: Schedule) -> float:
+        self._client.check_readable("set_schedule", [schedule.envelope])
+        return self._ask("next_at", float, "set_schedule", protocol.SET_SCHEDULE, asdict(schedule))
+
+    def _swap_schedule(self, schedule: Schedule, expected: bytes | None) -> float | None:
+        self._client.check_readable("swap_schedule", [schedule.envelope])
+        body = {**asdict(schedule), "expected": expected}
+        response = self._request("swap_schedule", protocol.SWAP_SCHEDULE, body).body
+        return self._client.read_field("swap_schedule", response, "next_at", float, None)
+
+    def _pause_schedule(self, name: str, paused: bool) -> bool:
+        return self._ask(
+            "ok", bool, "pause_schedule", protocol.PAUSE_SCHEDULE, {"name": name, "paused": paused}
+        )
+
+    def _remove_schedule(self, name: str) -> bool:
+        reply = self._request("remove_schedule", protocol.REMOVE_SCHEDULE, {"name": name})
+        return self._client.read_field("remove_schedule", reply.body, "ok", bool) or reply.maybe_applied
+
+    def run_schedule(self, name: str, inv_id: str) -> bool:
+        """Have the server submit a schedule's job for the schedule's owner. Return False if there is none."""
+        body = {"name": name, "invocation_id": inv_id}
+        return self._ask("ok", bool, "run_schedule", protocol.RUN_SCHEDULE, body)
+
+    def submit_due(self) -> float:
+        """Return the seconds until the next scheduled time, as of the last call to `schedules`.
+
+        Workers call this often. It sends no request, because the control plane submits scheduled jobs itself.
+        """
+        return max(0.0, self._next_due - time.time())
+
+
+class HttpJournals(HttpBase):
+    """The part of `HttpDispatch` that reads and writes journals."""
+
+    def _journal_read(
+        self, journal: str, since: int, timeout: float | None, poll: float | None
+    ) -> Iterator[tuple[int, bytes]]:
+        # `poll` is not needed, because the control plane pushes each frame.
+        stream = JournalStream(self._client, self._client.blocking, journal, since=since, timeout=timeout)
+        return iterate(stream.rows())
+
+    def look(
+        self, journals: Mapping[str, tuple[int, bool]], rows: Mapping[str, int | None], *, hold: float
+    ) -> Looked:
+        """Wait until any of many journals and jobs changes, and return the changes.
+
+        Parameters
+        ----------
+        journals : mapping
+            For each journal id, the cursor (-1 for the start), and whether the previous call reported the
+            journal as finished.
+        rows : mapping
+            For each job id, the version that the previous call returned, or None in the first call.
+        hold : float
+            The maximum time to wait, in seconds. The result is empty if nothing changed.
+
+        Raises
+        ------
+        NotSupported
+            If the control plane is too old.
+        """
+        body = {
+            "journals": [[id, since, finished] for id, (since, finished) in journals.items()],
+            "rows": [[id, version] for id, version in rows.items()],
+            "timeout_s": hold,
+        }
+        reply = self._request("look", protocol.LOOK, body, expect=(404, 405))
+        if reply.error is not None:
+            raise self._client.not_supported("look")
+        read, found = self._client.read_field, Looked({}, {})
+        for id, journal in read("look", reply.body, "journals", dict, {}).items():
+            frames = [(seq, data) for seq, data in read("look", journal, "frames", list, [])]
+            found.journals[id] = frames, read("look", journal, "finished", bool)
+        for id, row in read("look", reply.body, "rows", dict, {}).items():
+            found.rows[id] = self._read_change("look", row)
+        return found
+
+    def _read_newest(self, rows: Mapping[str, int | None], journals: Mapping[str, int], most: int) -> Newest:
+        body = {"rows": list(rows.items()), "journals": list(journals.items()), "most": most}
+        response = self._request("newest", protocol.NEWEST, body).body
+        read = self._client.read_field
+        found = Newest({}, {}, read("newest", response, "is_all", bool))
+        for id, row in read("newest", response, "rows", dict).items():
+            found.rows[id] = self._read_change("newest", row)
+        for id, frames in read("newest", response, "journals", dict).items():
+            found.journals[id] = [(seq, data) for seq, data in frames]
+        return found
+
+    def _read_change(self, method: str, change: Mapping[str, Any]) -> tuple[int, JobRow | None]:
+        """Return the version and the row of a changed job in a response."""
+        read = self._client.read_field
+        return read(method, change, "mark", int), cast(
+            "JobRow | None", read(method, change, "row", dict, None)
+        )
+
+    def _journal_append(
+        self,
+        journal: str,
+        seq: int | None,
+        frame: bytes,
+        final: bool,
+        worker_id: str | None,
+        fence: int | None,
+    ) -> int:
+        writer = self._writer_fields(journal, worker_id, fence)
+        body = {**writer, "seq": seq, "bytes": frame, "final": final}
+        if seq is not None:
+            return self._append(body)
+        if fence is None:
+            return self._append_once(body)
+        return self._append_fenced(journal, fence, [frame], body, lambda seqs: {**body, "seq": seqs[0]})
+
+    def _journal_extend(
+        self, journal: str, frames: list[bytes], worker_id: str | None, fence: int | None
+    ) -> int:
+        writer = self._writer_fields(journal, worker_id, fence)
+
+        def body(seqs: Sequence[int | None]) -> dict[str, Any]:
+            return {**writer, "frames": [[seq, data, False] for seq, data in zip(seqs, frames, strict=True)]}
+
+        unnumbered = body([None] * len(frames))
+        if fence is None:
+            return self._append_once(unnumbered)
+        return self._append_fenced(journal, fence, frames, unnumbered, body)
+
+    def _append(self, body: dict[str, Any], retry_body: dict[str, Any] | None = None) -> int:
+        """Append frames, and return the seq of the last one."""
+        is_checkpoint = body["invocation_id"].endswith(CHECKPOINT_SUFFIX)
+        route = protocol.CHECKPOINT_CHUNK if is_checkpoint else protocol.CHUNK
+        return self._ask("seq", int, "journal_append", route, body, retry_body=retry_body)
+
+    def _append_once(self, body: dict[str, Any]) -> int:
+        """Append to a journal that may have other writers. A nonce identifies a retried request."""
+        first = {**body, "nonce": secrets.token_bytes(protocol.NONCE_BYTES)}
+        return self._append(first, {**first, "again": True})
+
+    def _append_fenced(
+        self,
+        journal: str,
+        fence: int,
+        frames: list[bytes],
+        body: dict[str, Any],
+        with_seqs: Callable[[Sequence[int]], dict[str, Any]],
+    ) -> int:
+        """Append as the only writer. A retried request specifies the seqs that the first one would get."""
+        counter = self._counters.of(journal)
+        with counter.lock:
+            counter.use_fence(fence)
+            seqs = counter.next_seqs(len(frames))
+            retry_body = None if seqs is None else with_seqs(seqs)
+            if retry_body is not None and counter.unanswered == tuple(frames):
+                body = retry_body
+            try:
+                last = self._append(body, retry_body)
+            except PlaneUnavailable:
+                counter.unanswered = tuple(frames)
+                raise
+            counter.appended(last)
+            return last
+
+    def _writer_fields(self, journal: str, worker_id: str | None, fence: int | None) -> dict[str, Any]:
+        body: dict[str, Any] = {"invocation_id": journal, "namespace": self._client.namespace}
+        if worker_id is not None or fence is not None:
+            body |= {"worker_id": worker_id, "fence": fence}
+        return body
+
+    def _store_checkpoint(
+        self, inv_id: str, worker_id: str, fence: int | None, frame: bytes | None, pieces: int
+    ) -> None:
+        body = {**self._claim_fields(inv_id, worker_id, fence), "frame": frame, "pieces": pieces}
+        own, saved = self._counters.of(inv_id), self._counters.of(inv_id + CHECKPOINT_SUFFIX)
+        with own.lock, saved.lock:  # the control plane also writes to both journals
+            seqs = self._ask("next_seqs", list, "checkpoint", protocol.CHECKPOINT, body)
+            if fence is not None:
+                own.start(fence, seqs[0])
+                saved.start(fence, seqs[1 + SIBLINGS.index(CHECKPOINT_SUFFIX)])
+
+    def _cut_log(self, inv_id: str, worker_id: str, fence: int | None, after: int, before: int) -> None:
+        body = {**self._claim_fields(inv_id, worker_id, fence), "after": after, "before": before}
+        self._request("cut_log", protocol.CUT_LOG, body)
+
+    def _journal_trim(self, journal: str, keep_last: int) -> int:
+        return self._ask("count", int, "journal_trim", protocol.TRIM, {"keep_last": keep_last}, id=journal)
 
 
 class HttpDispatch(FileTransfers, HttpJobs, HttpJournals, HttpRules, HttpWorkers, HostedPlane):
@@ -270,3 +517,77 @@ def _token_for(url: str) -> str | None:
         except ValueError:
             applies = False  # an invalid URL matches nothing
     return environment.token if applies else stored_token(environment.home, url)
+
+
+class RemoteContent(ContentStore):
+    """The content of one namespace of a control plane."""
+
+    def __init__(self, client: HttpClient) -> None:
+        self._client = client
+
+    def is_available(self) -> bool:
+        """Return whether the control plane stores content. The response is cached."""
+        client = self._client
+        if client.stores_content is None:
+            is_legacy = run(client.is_legacy(client.blocking, "content"))
+            if not is_legacy:
+                limits = client.request("content", protocol.CONTENT).body
+                client.put_limit = client.read_field("content", limits, "put_limit", int, 0)
+            client.stores_content = not is_legacy
+        return client.stores_content
+
+    def largest_write(self) -> int:
+        """Return the size of the largest piece. See `ContentStore.largest_write`."""
+        self.is_available()
+        return min(self._client.put_limit, _LARGEST_PUT) or PIECE_BYTES
+
+    @property
+    def folder(self) -> ContentFolder:
+        """This machine's cache."""
+        return cache_of(self._client.address.url, self._client.namespace)
+
+    def hold(self, use: Use, names: Collection[str]) -> dict[str, int]:
+        """Keep content from being pruned. See `ContentStore.hold`."""
+        body = {**use._asdict(), "names": list(names)}
+        answer = self._client.request("content", protocol.CONTENT_HOLD, body).body
+        missing = self._client.read_field("content", answer, "missing", dict)
+        return {name: self._offset(missing, name, name) or 0 for name in names if name in missing}
+
+    def release(self, use: Use, keep: Collection[str] = ()) -> None:
+        """Release the content of a use. See `ContentStore.release`."""
+        client = self._client.with_timeout(_RELEASE_SECONDS) if use.kind == "upload" else self._client
+        client.request("content", protocol.CONTENT_RELEASE, {**use._asdict(), "names": list(keep)})
+
+    def write(self, name: str, start: int, data: Piece) -> int | None:
+        """Append a piece. See `ContentStore.write`."""
+        client = self._reading_all(name) if start + len(data) == size_of(name) else self._client
+        body = {"name": name, "start": start, "bytes": data}
+        if self._client.put_limit and len(data) > LARGE:
+            reply = client.request("content", protocol.CONTENT_PUT, body)
+        else:
+            reply = client.request("content", protocol.CONTENT_WRITE, body)
+        return self._offset(reply.body, "received", name)
+
+    def read(self, name: str, start: int) -> bytes:
+        """Return a piece. See `ContentStore.read`."""
+        answer = self._client.request("content", protocol.CONTENT_READ, {"name": name, "start": start}).body
+        return self._client.read_field("content", answer, "bytes", bytes)
+
+    def check(self, name: str) -> bool:
+        """Ask the control plane to verify content. See `ContentStore.check`."""
+        answer = self._reading_all(name).request("content", protocol.CONTENT_CHECK, {"name": name}).body
+        return self._client.read_field("content", answer, "sound", bool)
+
+    def _reading_all(self, name: str) -> HttpClient:
+        """Return a client whose timeout is long enough for the server to hash the whole content."""
+        return self._client.with_timeout(self._client.timeout + size_of(name) / protocol.SLOWEST_CHECK)
+
+    def _offset(self, answer: dict[str, Any], field: str, name: str) -> int | None:
+        offset: int | None = self._client.read_field("content", answer, field, int, None)
+        if offset is not None and not 0 <= offset <= size_of(name):
+            raise self._client.malformed(
+                "content",
+                f"the server reported an impossible upload offset of {offset} for {size_of(name)} bytes "
+                "of data",
+            )
+        return offset

@@ -1,4 +1,4 @@
--- The statements about the owners of jobs, and their turns. planes/store/turns.py has the rules.
+-- The statements about the owners of jobs, and their turns. planes/store/choice.py has the rules.
 --
 -- The index ready_by_owner and its queries spell `not_before IS NULL` as `coalesce(not_before, -1) < 0`. This rules out
 -- the index of all ready rows, which PostgreSQL would scan and sort if its statistics are from an empty queue.
@@ -148,7 +148,7 @@ SELECT queue, owned_by, sum(queued) AS queued, sum(running) AS running FROM (
 GROUP BY queue, owned_by HAVING sum(queued + running) > 0 ORDER BY queue, owned_by;
 
 -- name: worker_owners
--- The workers that have a record of their owner (see store/personal_workers.py).
+-- The workers that have a record of their owner (see store/division.py).
 SELECT w.worker_id, j.stem FROM worker w CROSS JOIN journal j
 WHERE w.ns = :ns AND j.ns = :notes AND j.id = :prefix || w.worker_id;
 

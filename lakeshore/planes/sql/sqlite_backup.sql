@@ -1,4 +1,4 @@
--- The statements with which `lakeshore backup` puts content into its copy; see planes/sqlite/backup_content.py.
+-- The statements with which `lakeshore backup` puts content into its copy; see planes/sqlite/admin.py.
 
 -- name: needed
 -- The content of jobs and schedules, in the order of likely deletion: checkpoints first, then the oldest.

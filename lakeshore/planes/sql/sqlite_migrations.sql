@@ -130,7 +130,7 @@ ALTER TABLE invocation ADD COLUMN cancelled_by TEXT;
 ALTER TABLE schedule ADD COLUMN owned_by TEXT;
 CREATE INDEX ready_by_owner ON invocation (ns, queue, priority, owned_by, seq, not_before)
     WHERE state = 'queued' AND coalesce(not_before, -1) < 0 AND owned_by IS NOT NULL;
--- When a fair worker last started a job of each owner (see planes/store/turns.py).
+-- When a fair worker last started a job of each owner (see planes/store/choice.py).
 CREATE TABLE owner_turn (
     ns TEXT NOT NULL,
     queue TEXT NOT NULL,

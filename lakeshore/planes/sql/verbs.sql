@@ -2,7 +2,7 @@
 -- matches no row, nothing changes. planes/store/sentinels.py explains the special values that are stored in columns.
 
 -- name: new_owner
--- A job inherits the owner of its parent. planes/store/turns.py explains the empty owner.
+-- A job inherits the owner of its parent. planes/store/choice.py explains the empty owner.
 coalesce(:owner, (SELECT owned_by FROM invocation WHERE :parent IS NOT NULL AND ns = :ns AND id = :parent), (
     SELECT '' FROM invocation
     WHERE ns = :ns AND queue = :queue AND state = 'queued' AND coalesce(not_before, -1) < 0 AND priority = :priority

@@ -2,6 +2,16 @@
 
 A backup is a consistent snapshot that is taken while other processes keep writing. It is written under a
 temporary name next to the target, and renamed once it has been verified.
+
+The hidden file to which a backup is written until it is complete.
+
+A running backup locks a second file, so that a later backup can recognize the draft of one that was killed.
+The draft itself cannot be used for that, because on macOS and NFS the lock would conflict with SQLite's.
+
+Store the content of a SQLite plane as rows in its backup, so that the backup is a single file.
+
+A prune or a newer checkpoint may delete a file that the snapshot needs. The files are therefore opened right
+after the snapshot is taken, which keeps them readable. If a file is missing anyway, the backup starts over.
 """
 
 from __future__ import annotations
@@ -9,36 +19,41 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
+import secrets
 import shutil
 import stat
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, BinaryIO, Final, NamedTuple, Protocol, TypeVar, cast
 
 import apsw
 
 from lakeshore.base.file_systems import file_system, is_network
 from lakeshore.base.hub import hub_path
 from lakeshore.errors import LakeshoreError, PlaneUnavailable
-from lakeshore.planes.blobs import file_bytes, sync
+from lakeshore.planes.blobs import file_bytes, sync, try_lock
 from lakeshore.planes.health import Finding, Measure
 from lakeshore.planes.notifier import is_own_folder, open_subscription
 from lakeshore.planes.sqlite import schema
-from lakeshore.planes.sqlite.backup_content import BackupContent, Outdated, SqliteStore
 from lakeshore.planes.sqlite.connection import WAL_LIMIT_BYTES, Connection, sync_fully
-from lakeshore.planes.sqlite.drafts import draft_of
+from lakeshore.planes.sqlite.content_rows import Piece, are_sound, has_sound_file, open_file, pieces_of
 from lakeshore.planes.sqlite.files import make_private, pipes_folder, refuse_network
 from lakeshore.planes.store import content_health, engine
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Transaction
+from lakeshore.wire.content import size_of
 
 _STEP_PAGES: Final = 500
 _VM_STEPS: Final = 100_000
 """The number of SQLite instructions between two checks for Ctrl-C."""
 _SNAPSHOTS: Final = 10
-
 Progress = Callable[[int, int], object]
+_DRAFT: Final = re.compile(r"\..+\.[0-9a-f]{8}\.part")
+_LOCK: Final = "-lock"
+T = TypeVar("T")
+_MOST_OPEN: Final = 4096
 
 
 class Backup(NamedTuple):
@@ -414,3 +429,143 @@ def _notifier(folder: Path) -> Finding:
         fix = "no action needed: the next process that waits for a job or result removes them"
         return Finding(_PIPES, "note", found, fix)
     return Finding(_PIPES, "ok", f"{total} in use; none left behind by killed processes")
+
+
+@contextlib.contextmanager
+def draft_of(target: Path) -> Iterator[Path]:
+    """Remove the abandoned drafts next to `target`, and yield the path of a new one until the block ends."""
+    for other in target.parent.glob(".*.part"):
+        if _DRAFT.fullmatch(other.name):
+            # An error means that the file is not a draft, or belongs to another user.
+            with contextlib.suppress(OSError), Path(f"{other}{_LOCK}").open("r+b") as file:
+                if try_lock(file.fileno(), if_unsupported=False):
+                    _remove(other)
+    draft = target.with_name(f".{target.name[:100]}.{secrets.token_hex(4)}.part")
+    descriptor = os.open(f"{draft}{_LOCK}", os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600)
+    try:
+        try_lock(descriptor, if_unsupported=False)
+        yield draft
+    finally:
+        os.close(descriptor)
+        _remove(draft)
+
+
+def _remove(draft: Path) -> None:
+    for suffix in "-journal", "-wal", "-shm", "", _LOCK:
+        Path(f"{draft}{suffix}").unlink(missing_ok=True)
+
+
+class SqliteStore(Protocol):
+    """The parts of `Dispatch` that backups and health checks use."""
+
+    @property
+    def path(self) -> Path | None:
+        """The database file, or None for an in-memory plane."""
+
+    def _read(self, work: Callable[[engine.Transaction], T]) -> T:
+        """Run `work` on a connection for reading."""
+
+    def _content_root(self) -> Path:
+        """Return the directory of the content files."""
+
+
+class Outdated(Exception):
+    """Content that the snapshot needs was deleted after the snapshot was taken."""
+
+
+class BackupContent:
+    """The content that one snapshot of a plane needs."""
+
+    def __init__(self, plane: SqliteStore) -> None:
+        self._plane = plane
+        self._sql = engine.load("content.sql", "content_health.sql", "sqlite_backup.sql")
+        self._needed: list[tuple[str, str]] = []
+        self._unconfirmed: set[tuple[str, str]] = set()
+        self._opened: dict[tuple[str, str], BinaryIO | None] = {}
+
+    @property
+    def size(self) -> int:
+        """The total size of the content in bytes."""
+        return sum(size_of(name) for _, name in self._needed)
+
+    def open(self, snapshot: Connection) -> None:
+        """List the content that a snapshot needs, and open the files that are likely to be deleted first."""
+        rows = snapshot.query(self._sql["needed"], {})
+        self._needed = [(row.ns, row.name) for row in rows]
+        self._unconfirmed = {(row.ns, row.name) for row in rows if not row.stored}
+        descriptors = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else 512
+        for ns, name in self._needed[: min(_MOST_OPEN, descriptors // 4)]:
+            self._opened[ns, name] = open_file(self._plane._content_root(), ns, name)
+
+    def close(self) -> None:
+        """Close the files."""
+        for file in self._opened.values():
+            if file is not None:
+                file.close()
+
+    def add_to(self, part: Path, advance: Callable[[int], object]) -> list[str]:
+        """Add the content to the copy, and describe the content that is missing or damaged in the plane.
+
+        `advance` is called with the number of bytes copied so far.
+
+        Raises
+        ------
+        Outdated
+            If the snapshot must be taken again.
+        """
+        copy = Connection(part, self._sql, "FULL")
+        with contextlib.closing(copy.raw):
+            copy.raw.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)
+            copy.execute("BEGIN")
+            copy.rows("forget_unused", {})
+            lost = []
+            done = 0
+            for ns, name in self._needed:
+                is_added = self._add(copy, ns, name, lambda at, done=done: advance(done + at))  # type: ignore[misc]
+                if is_added:
+                    copy.rows("mark_received", {"ns": ns, "name": name})
+                elif content_health.is_needed(copy.rows, ns, name):
+                    lost.append((ns, name))
+                done += size_of(name)
+                advance(done)
+            copy.execute("COMMIT")
+            return [content_health.describe(copy.rows, ns, name) for ns, name in lost]
+
+    def _add(self, copy: Connection, ns: str, name: str, advance: Callable[[int], object]) -> bool:
+        """Store one content as rows in the copy. If it is missing or damaged, store none and return False."""
+        params = {"ns": ns, "name": name}
+        if are_sound(name, copy.execute(self._sql["pieces"], params)):  # the plane is itself a backup
+            return True
+        copy.rows("drop_pieces", params)
+
+        def written(file: BinaryIO) -> Iterator[Piece]:
+            for start, body in pieces_of(file):
+                copy.rows("put_piece", {**params, "start": start, "body": body})
+                advance(start)
+                yield start, body
+
+        file = self._opened.pop((ns, name), None) or self._open_now(ns, name)
+        if file is None:
+            return False
+        with file:
+            if are_sound(name, written(file)):
+                return True
+        copy.rows("drop_pieces", params)
+        has_sound_file(self._plane._content_root(), ns, name)  # this records the damage
+        return False
+
+    def _open_now(self, ns: str, name: str) -> BinaryIO | None:
+        """Open a content file. Return None if the plane itself has lost it."""
+        root = self._plane._content_root()
+        if file := open_file(root, ns, name):
+            return file
+        if (ns, name) in self._unconfirmed:  # its upload had not finished when the snapshot was taken
+            return None
+
+        def is_kept(tx: engine.Transaction) -> bool:
+            assert isinstance(tx, Connection)
+            return bool(tx.execute(self._sql["is_kept"], {"ns": ns, "name": name}).fetchall())
+
+        if not self._plane._read(is_kept):
+            raise Outdated
+        return open_file(root, ns, name)  # it may have been deleted and stored again

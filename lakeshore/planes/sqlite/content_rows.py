@@ -6,8 +6,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder
-from lakeshore.planes.content.last_byte import restore_last_byte
+from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder, restore_last_byte
 from lakeshore.planes.content.store import folder_name
 from lakeshore.wire.content import new_hash, size_of
 

@@ -38,6 +38,7 @@ from lakeshore.planes.sqlite.connection import (
     OVERDUE_PAGES,
     Connection,
     Reader,
+    Reserve,
     advice_for,
     check_sqlite_version,
     enable_wal,
@@ -54,8 +55,7 @@ from lakeshore.planes.sqlite.files import (
     refuse_foreign,
     refuse_network,
 )
-from lakeshore.planes.sqlite.machines import record_machines
-from lakeshore.planes.sqlite.reserve import Reserve
+from lakeshore.planes.sqlite.one_machine import record_machines
 from lakeshore.planes.sqlite.selection import Selector
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.planes.store.jobs import Store

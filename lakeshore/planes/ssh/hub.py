@@ -15,10 +15,9 @@ import sys
 from pathlib import Path
 
 from lakeshore.planes.ssh.address import SshAddress
-from lakeshore.planes.ssh.command import Ssh
+from lakeshore.planes.ssh.command import Ssh, call_hub
 from lakeshore.planes.ssh.multiplex import Multiplexer
 from lakeshore.planes.ssh.protocol import READY
-from lakeshore.planes.ssh.shared_login import call_hub
 
 
 def main(host: str, path: Path) -> None:

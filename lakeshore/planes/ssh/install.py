@@ -21,7 +21,6 @@ from lakeshore.base.text import plural
 from lakeshore.errors import NotSupported
 from lakeshore.planes.ssh import tools, variants
 from lakeshore.planes.ssh.command import SshFailed
-from lakeshore.planes.ssh.existing import LAUNCHER, Interpreter, existing_python
 from lakeshore.planes.ssh.host import Host
 from lakeshore.planes.ssh.packages import (
     EXTRA,
@@ -35,7 +34,7 @@ from lakeshore.planes.ssh.packages import (
     without_links,
 )
 from lakeshore.planes.ssh.setup import Setup
-from lakeshore.planes.ssh.tools import UV, Report, UvFailed
+from lakeshore.planes.ssh.tools import LAUNCHER, UV, Interpreter, Report, UvFailed, existing_python
 
 _OFFLINE: Final = re.compile(r"Failed to fetch|error sending request|Network connectivity is disabled")
 _PROGRESS: Final = re.compile(r"(Downloading|Installed|\s*Building) ")

@@ -18,7 +18,7 @@ trap 'cat "$out"; tail -n 4 "$err" >&2; rm -f "$out" "$err"' EXIT
 /bin/bash -lc {script} bash "$PATH" {arguments} >"$out" 2>"$err" || exit 1
 [ "$(tail -n 1 "$out")" = answered ] || {{ echo 'remove `exit` and `exec` from --setup' >"$err"; exit 1; }}
 """
-# As in `lakeshore.agent.logins`, this is a login shell that reads the commands from its input.
+# As in `lakeshore.agent.workers`, this is a login shell that reads the commands from its input.
 _SCRIPT: Final = """\
 PATH=$PATH:$1 lakeshore_question=$2 lakeshore_guard=$3
 set --

@@ -1,28 +1,46 @@
 """Which row a claim takes: the next one in the queue's order that its worker does not leave for others.
 
 A worker leaves a job for the worker that holds its notebook (`affinity`), for the workers of its owner
-(`division`), for a worker that suits the job better (`inventories`), or for a newer release (`job_versions`).
+(`division`), for a worker that suits the job better (`inventories`), or for a newer release.
+
+The claim order "fair", in which the owners of a queue's jobs take turns.
+
+1. The highest priority goes first. Within it, a job whose lease has expired is next, since it had its turn.
+2. Then comes the owner with the fewest running jobs in the queue, and then the one served least recently.
+3. Each owner's jobs start oldest first. All jobs without an owner count as those of one owner.
+
+The index ``ready_by_owner`` leaves out the rows whose owner is NULL, so queues without owners do not pay for
+it. A job without an owner gets the empty owner instead if it is submitted behind a job that has an owner.
+Any other such job is found at the head of the queue.
+
+Which jobs a claim leaves for other workers, so that notebooks keep their processes.
+
+- A cell is left for the holder of its kernel's process. Another worker may take it if that holder is busy,
+  unless the cell needs objects that exist only there.
+- A holder leaves all other jobs for a free worker that holds nothing. It does so only for a few seconds,
+  because that worker may have died, or may fail to start.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import cache, cached_property, partial
 from itertools import chain, islice
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from lakeshore.base.caching import remember
 from lakeshore.planes.contract import ClaimSpec
+from lakeshore.planes.holders import Holder, Wish
 from lakeshore.planes.owners import FAIR
-from lakeshore.planes.store import turns
-from lakeshore.planes.store.affinity import Affinity, SeenJobs
-from lakeshore.planes.store.division import Division, Memory
+from lakeshore.planes.store.division import Division, Memory, PersonalWorkers
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.holders import QueueHolders
-from lakeshore.planes.store.job_versions import JobVersions
-from lakeshore.planes.store.personal_workers import PersonalWorkers
-from lakeshore.planes.store.presence import PresenceStore
-from lakeshore.planes.workers import is_automatic, share_of
+from lakeshore.planes.store.inventories import PresenceStore
+from lakeshore.planes.workers import DescribedWorker, is_automatic, share_of
+from lakeshore.wire.envelope import version_in
 from lakeshore.wire.versions import WIRE_VERSION
 
 _FIRST_PAGE: Final = 16
@@ -34,6 +52,16 @@ _DUE_DELAYED = 2
 """The `kind` of a delayed row that is due, in the statements ``heads_fifo`` and ``heads_filo``."""
 _HEADS: Final = {"fifo": ("heads_fifo", -1), "priority": ("heads_fifo", -1), "filo": ("heads_filo", 1)}
 """For each order, the statement that finds the first jobs, and the sign of `seq` when ranking them."""
+_MOST_JOBS: Final = 500_000
+_MOST_OWNERS: Final = 1000
+_MOST_LAPSED: Final = 100
+_MOST_OF_OWNER: Final = 100
+"""How many jobs of one owner a worker looks past, if it leaves them for other workers."""
+FREE_SECONDS = 3.0
+"""How long a holder leaves a job for a free worker."""
+START_SECONDS = 10.0
+"""How long a holder leaves a job for a worker that an agent has yet to start."""
+_MOST_KNOWN_JOBS: Final = 100_000
 
 
 class ChoiceStore(PresenceStore):
@@ -97,7 +125,7 @@ class ChoiceStore(PresenceStore):
     def _next_row(self, tx: Transaction, spec: ClaimSpec, params: dict[str, Any]) -> int | None:
         """Return the row to claim: a random draw, or the better of the first ready and first expired row."""
         if spec.kind == FAIR:
-            return turns.next_row(tx, params)
+            return next_in_turn(tx, params)
         if spec.kind == "boltzmann":
             tx.rows("promote", params)
             return self._draw(tx, spec, params)
@@ -248,7 +276,7 @@ def _ready_rows(
     """Return the ready rows that a claim considers if it has left the first one, in their order."""
     if division is not None:
         return division.offered() if division.is_personal else chain(division.offered(), oldest)
-    return chain(turns.offered(tx, params), oldest) if params["kind"] == FAIR else oldest
+    return chain(offered_in_turn(tx, params), oldest) if params["kind"] == FAIR else oldest
 
 
 def offered(tx: Transaction, statement: str, params: dict[str, Any]) -> Iterator[Row]:
@@ -257,3 +285,154 @@ def offered(tx: Transaction, statement: str, params: dict[str, Any]) -> Iterator
     while rows := tx.rows(statement, {**params, "n": n, "skipped": skipped}):
         yield from rows
         skipped, n = skipped + n, 8 * n
+
+
+class JobVersions:
+    """What the claims of one store know about the versions of its jobs.
+
+    Attributes
+    ----------
+    newer_queues : set of (namespace, queue)
+        The queues that have had a job of a newer release than this one. In the others, a worker of this
+        release claims without looking at versions, which lets it claim a batch in one statement.
+    """
+
+    def __init__(self) -> None:
+        self.newer_queues: set[tuple[str, str]] = set()
+        self._known: dict[int, int] = {}  # row numbers are never reused
+
+    def of(self, tx: Transaction, seq: int) -> int:
+        """Return the version of a row's envelope."""
+        version = self._known.get(seq)
+        if version is None:
+            rows = tx.rows("envelope_start", {"seq": seq})
+            version = version_in(bytes(rows[0].start or b"")) if rows else 1
+            remember(self._known, seq, version, most=_MOST_JOBS)
+        return version
+
+
+def next_in_turn(tx: Transaction, params: dict[str, Any]) -> int | None:
+    """Return the row to claim, locked until the commit."""
+    tx.rows("promote", params)
+    while True:
+        owners = tx.rows("owners_in_turn", {**params, "n": 1})
+        for row in tx.rows("offered_lapsed", {**params, "n": _MOST_LAPSED, "skipped": 0}):
+            is_first = not owners or row.priority >= owners[0].priority
+            if is_first and tx.rows("try_claimable", {**params, "seq": row.seq}):
+                return int(row.seq)
+        if not owners:
+            return None
+        # On PostgreSQL, another transaction may claim or cancel the row first.
+        for row in _jobs_of(tx, params, owners[0], 1):
+            if tx.rows("lock_claimable", {**params, "seq": row.seq}):
+                return int(row.seq)
+
+
+def offered_in_turn(tx: Transaction, params: dict[str, Any]) -> Iterator[Row]:
+    """Yield the first ready rows of each owner in turn, for a worker that accepts only some jobs."""
+    for owner in tx.rows("owners_in_turn", {**params, "n": _MOST_OWNERS}):
+        yield from _jobs_of(tx, params, owner, _MOST_OF_OWNER)
+
+
+def _jobs_of(tx: Transaction, params: dict[str, Any], owner: Row, n: int) -> list[Row]:
+    if owner.owned_by is None:
+        return tx.rows("offered_oldest", {**params, "n": 1, "skipped": 0})
+    wanted = {"owner": owner.owned_by, "priority": owner.priority, "n": n, "skipped": 0}
+    return tx.rows("offered_of_owner", params | wanted)
+
+
+class _Job(NamedTuple):
+    """The wish of a job if it is a cell, and the monotonic time at which a claim first considered the job."""
+
+    wish: Wish | None
+    seen_at: float
+
+
+class SeenJobs:
+    """What the claims of one store know about the jobs that they have considered."""
+
+    def __init__(self) -> None:
+        self._jobs: dict[int, _Job] = {}  # row numbers are never reused
+
+    def get(self, tx: Transaction, seq: int, has_cell_tag: bool | None) -> _Job:
+        """Return the facts about a row. Only the envelope of a cell is read."""
+        job = self._jobs.get(seq)
+        if job is None:
+            if has_cell_tag is None:
+                has_cell_tag = tx.rows("has_cell_tag", {"seq": seq})[0].has_cell_tag
+            rows = tx.rows("parent_and_envelope", {"seq": seq}) if has_cell_tag else []
+            wish = Wish.in_envelope(rows[0].envelope) if rows else None
+            job = remember(self._jobs, seq, _Job(wish, time.monotonic()), most=_MOST_KNOWN_JOBS)
+        return job
+
+
+@dataclass(kw_only=True)
+class Affinity:
+    """The decisions of one claim by `worker_id`, in a queue that has `holders`.
+
+    Attributes
+    ----------
+    read_workers : callable
+        Returns the present workers of the queue.
+    is_in_share : callable
+        Returns whether a worker accepts a row at all.
+    is_outdone : callable
+        Returns whether a worker leaves a row for one that has the packages that the job uses.
+    """
+
+    tx: Transaction
+    worker_id: str
+    holders: Sequence[Holder]
+    jobs: SeenJobs
+    read_workers: Callable[[], list[DescribedWorker]]
+    is_in_share: Callable[[str, int], bool]
+    is_outdone: Callable[[str, int], bool]
+
+    @cached_property
+    def own(self) -> Holder | None:
+        """The record of the claiming worker, if it is a holder."""
+        return next((holder for holder in self.holders if holder.worker_id == self.worker_id), None)
+
+    @cached_property
+    def _workers(self) -> list[DescribedWorker]:
+        return self.read_workers()
+
+    def leaves(self, seq: int, has_cell_tag: bool | None = None) -> bool:
+        """Return whether the claiming worker leaves a row for another worker."""
+        job = self.jobs.get(self.tx, seq, has_cell_tag)
+        holder = None if job.wish is None else self._holder_for(job.wish, seq)
+        if holder is not None:
+            return holder.worker_id != self.worker_id
+        if self.is_outdone(self.worker_id, seq):
+            return True
+        return self.own is not None and time.monotonic() < job.seen_at + self._patience(self.own, seq)
+
+    def _holder_for(self, wish: Wish, seq: int) -> Holder | None:
+        """Return the holder that must run a cell, or None if any worker may."""
+        holder = wish.holder_among(self.holders)
+        if holder is None or not self.is_in_share(holder.worker_id, seq):
+            return None
+        if wish.waits_for(holder):
+            return holder
+        if self.is_outdone(holder.worker_id, seq):
+            return None
+        if holder is self.own:
+            return holder
+        is_busy = any(worker.is_busy for worker in self._workers if worker.worker_id == holder.worker_id)
+        return None if is_busy else holder
+
+    def _patience(self, own: Holder, seq: int) -> float:
+        """Return the seconds for which the claiming holder leaves a job that is not its notebook's."""
+        holding = {holder.worker_id for holder in self.holders}
+        has_free_worker = any(
+            self.is_in_share(worker.worker_id, seq) and not self.is_outdone(worker.worker_id, seq)
+            for worker in self._workers
+            if not worker.is_busy and worker.worker_id not in holding
+        )
+        if has_free_worker:
+            # A worker that was just started for this job appears late, and must still get it.
+            return FREE_SECONDS if own.n_slots == 1 else START_SECONDS
+        n_started = sum(
+            worker.host == own.host for worker in self._workers if worker.worker_id != own.worker_id
+        )
+        return START_SECONDS if n_started + 1 < own.n_slots else 0.0

@@ -35,7 +35,7 @@ from lakeshore.planes.contract import (
 )
 from lakeshore.planes.owners import FAIR, reason_to_wait
 from lakeshore.planes.space import DROPPED_TAG, variables_deleted
-from lakeshore.planes.store import checkpoints, dependencies, limits
+from lakeshore.planes.store import journals, limits, rules
 from lakeshore.planes.store.changes import ChangeStore
 from lakeshore.planes.store.choice import ChoiceStore
 from lakeshore.planes.store.engine import Row, Transaction
@@ -43,10 +43,9 @@ from lakeshore.planes.store.holders import HolderStore
 from lakeshore.planes.store.journals import JournalStore
 from lakeshore.planes.store.lists import ListStore
 from lakeshore.planes.store.owners import OwnerStore
-from lakeshore.planes.store.post_mortems import PostMortemStore
 from lakeshore.planes.store.rules import RuleStore
 from lakeshore.planes.store.sentinels import BATCHED, WAITING
-from lakeshore.planes.store.space import SpaceStore
+from lakeshore.planes.store.space import PostMortemStore, SpaceStore
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import content_in, version_in
 from lakeshore.wire.versions import WIRE_VERSION
@@ -146,7 +145,7 @@ class Store(
             tx.run_many("add_tag", tags)
         tx.notify(self._queue_topic(queue))
         if waiting:
-            self._notify_affected(tx, dependencies.add(tx, self._ns, waiting, in_turn, self._now()))
+            self._notify_affected(tx, rules.add_dependencies(tx, self._ns, waiting, in_turn, self._now()))
         return [
             self._existing_id(tx, queue, job) if seq is None else str(job.id)
             for job, seq in zip(jobs, seqs, strict=True)
@@ -321,7 +320,7 @@ class Store(
         if envelope is None:
             envelope = self._large_envelope(tx, row.seq)
         if row.fence > 1:
-            resumed = (id, f"{id}.log") if checkpoints.cut_back(tx, self._ns, id) else ()
+            resumed = (id, f"{id}.log") if journals.cut_back(tx, self._ns, id) else ()
             for journal in tx.rows("written_journals", self._journal_ids(id)):
                 if journal.id in resumed:
                     continue
@@ -559,14 +558,14 @@ class Store(
             place = tx.rows("place", params)[0]
             if any(tag.name == DROPPED_TAG for tag in tx.rows("tags", {"seq": place.seq})):
                 raise variables_deleted(inv_id)
-            if resume and checkpoints.cut_back(tx, self._ns, inv_id, is_requeued=True):
+            if resume and journals.cut_back(tx, self._ns, inv_id, is_requeued=True):
                 tx.rows("reopen_journals", self._journal_ids(inv_id))
             else:
-                checkpoints.drop(tx, self._ns, inv_id)
+                journals.drop_checkpoint(tx, self._ns, inv_id)
                 # Even without a checkpoint, a job that resumes gets what its earlier attempts remembered.
                 restart = "restart_journals_but_variables" if resume else "restart_journals"
                 tx.rows(restart, self._journal_ids(inv_id))
-            dependencies.requeue(tx, self._ns, inv_id, requeue_row)
+            rules.requeue_dependents(tx, self._ns, inv_id, requeue_row)
             tx.notify(self._queue_topic(place.queue))
             return True
 

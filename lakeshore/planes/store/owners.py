@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 from lakeshore.planes.owners import OwnerCount
 from lakeshore.planes.store.base import StoreBase
+from lakeshore.planes.store.division import only_members_served
 from lakeshore.planes.store.engine import Transaction
 from lakeshore.planes.store.lists import ALL
-from lakeshore.planes.store.personal_workers import only_members_served
 
 
 class _Waiting(NamedTuple):

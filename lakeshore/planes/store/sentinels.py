@@ -12,7 +12,7 @@
   has a row there.
 - ``invocation.lease_until`` of 0 (SQLite): the lease dates from before the last boot.
 - ``invocation.lease_boot`` empty (PostgreSQL): the claim is from a release that cannot read content.
-- ``invocation.owned_by`` empty: like NULL, the job has no owner. See `planes.store.turns`.
+- ``invocation.owned_by`` empty: like NULL, the job has no owner. See `planes.store.choice`.
 - ``invocation.error`` of the type `planes.owners.WAITS`: the job has not failed, but could not start yet.
 - ``dependency.any_ending`` of 2 (`IN_TURN`): a schedule's job waits for the previous one, to avoid overlap.
 - ``job_name.name`` empty: the job's name has been read, and has no limits.

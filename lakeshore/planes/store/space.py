@@ -1,4 +1,9 @@
-"""Measure the space of a store, and delete old jobs, chosen jobs or the variables of superseded cells."""
+"""Measure the space of a store, and delete old jobs, chosen jobs or the variables of superseded cells.
+
+The frames of a job's last error, which are stored in a journal that no client can name.
+
+They contain local variables, so a server must be able to show them only to the job's owner.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +22,10 @@ from lakeshore.errors import PlaneUnavailable, UnpackError
 from lakeshore.planes.blobs import free_bytes
 from lakeshore.planes.contract import LONGEST_SPAN
 from lakeshore.planes.space import DROPPED_TAG, KEEP_TAG, JobSize, Removal, Space
-from lakeshore.planes.store import checkpoints, post_mortems
+from lakeshore.planes.store import journals
+from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.content import StoreWithContent
-from lakeshore.planes.store.engine import Row, Transaction
+from lakeshore.planes.store.engine import RESERVED, Row, Transaction
 from lakeshore.planes.store.lists import ALL
 from lakeshore.planes.unfetched import UNFETCHED_OBSTACLE
 from lakeshore.states import TERMINAL, State
@@ -36,6 +42,8 @@ _ULID = re.compile("[0-7][0-9A-HJKMNP-TV-Z]{25}")
 """Matches ids that lakeshore generated, which are never reused."""
 _KEEP_FENCES = 7 * 86400.0
 """How long the last fence of a pruned job with any other id is kept, in seconds."""
+SUFFIX: Final = "\x02"
+"""PostgreSQL's statement that prunes the journals of a job also has this character."""
 
 
 class SpaceStore(StoreWithContent):
@@ -118,7 +126,7 @@ class SpaceStore(StoreWithContent):
             if tx.update("prune_row", {"seq": seq, "cut": cut}):
                 tx.rows("prune_payload", {"seq": seq})
                 tx.rows("prune_tags", {"seq": seq})
-                journals = {**self._journal_ids(id), "post_mortem": id + post_mortems.SUFFIX}
+                journals = {**self._journal_ids(id), "post_mortem": id + SUFFIX}
                 tx.rows("prune_frames", journals)
                 tx.rows("prune_journals", journals)
                 tx.rows("prune_dependencies", journals)
@@ -185,7 +193,7 @@ class SpaceStore(StoreWithContent):
         for row in tx.rows("listed_obstacles", self._listing(ids)):
             if _obstacle(row) is None:
                 tx.rows("add_tag", {"ns": self._ns, "seq": row.seq, "name": DROPPED_TAG})
-                checkpoints.drop(tx, self._ns, row.id)
+                journals.drop_checkpoint(tx, self._ns, row.id)
                 tx.rows("drop_job_uses", {"ns": self._ns, "id": row.id})
 
     def _delete_unknown_files(self, older_than: float, dry_run: bool, quick: bool) -> int:
@@ -280,3 +288,31 @@ def _envelope_of_cell(tx: Transaction, ns: str, id: str) -> Envelope | None:
                 case {"process": str(), "origin": dict()} if not is_submitted_cell(envelope.cfg):
                     return envelope
     return None
+
+
+class PostMortemStore(StoreBase):
+    """The part of a store that keeps one post-mortem for each job."""
+
+    def _save_post_mortem(self, inv_id: str, worker_id: str, fence: int | None, data: bytes) -> None:
+        claim = {**self._claim_params(inv_id, worker_id, fence), "any_worker": False}
+
+        def work(tx: Transaction) -> None:
+            self._check_claim(tx, claim)
+            params = {"ns": self._ns, "id": inv_id + SUFFIX, "stem": inv_id, "n": 1, "now": self._now()}
+            found = tx.rows("journal", params)
+            jid = found[0].jid if found else tx.insert("open_journal", params)
+            tx.rows("trim", {"jid": jid, "seq": 1})
+            tx.rows("put_frame", {"jid": jid, "seq": 0, "body": data})
+
+        self._write(work, durable=False)
+
+    def _post_mortem(self, inv_id: str) -> tuple[bytes, bool] | None:
+        params = {"ns": self._ns, "id": inv_id + SUFFIX, "stem": inv_id, "notes": RESERVED}
+
+        def read(tx: Transaction) -> tuple[bytes, bool] | None:
+            for journal in tx.rows("journal", params):
+                for _, data in tx.frames({"jid": journal.jid, "since": -1, "last": 0}, 1)[0]:
+                    return bytes(data), self.trusted and bool(tx.rows("is_own_journal", params))
+            return None
+
+        return self._read(read)

@@ -30,9 +30,9 @@ from lakeshore.base.text import (
     timestamp,
     visible,
 )
-from lakeshore.charts.controls import script
 from lakeshore.charts.numbers import cell_text
-from lakeshore.charts.style import STYLE
+from lakeshore.charts.picture import STYLE
+from lakeshore.charts.plot import script
 from lakeshore.errors import LakeshoreError
 from lakeshore.operations import actions
 from lakeshore.operations.comparison import ROWS

@@ -12,6 +12,8 @@ from lakeshore.base import copying
 from lakeshore.base.file_version import FileVersion
 from lakeshore.base.text import some
 from lakeshore.operations.stored import StoredFacts
+from lakeshore.outputs.entries import is_within
+from lakeshore.outputs.finding import gone
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import OwnFiles
 from lakeshore.shipping.own_folders.baseline import Baseline
@@ -210,3 +212,27 @@ class _Files:
 
 def _is_equal(one: Path, other: Path) -> bool:
     return one.is_file() and other.is_file() and filecmp.cmp(one, other, shallow=False)
+
+
+def kept_version(area: str, id: str, key: str) -> Path | None:
+    """Return a finished job's file, or a directory with those that it wrote there. None if it has kept none.
+
+    Raises
+    ------
+    KeyNotFound
+        If a kept file has been changed, as happens through its hard link in the project.
+    """
+    job = Area(Path(area)).job(id)
+    if job is None or job.record.state == "running":
+        return None
+    written = {
+        name: change
+        for name, change in job.record.changes.items()
+        if change.kind == "written" and is_within(name, key) and os.path.lexists(job.kept / name)
+    }
+    if not written or not (job.kept / key).exists():
+        return None
+    for name, change in written.items():
+        if state_of(job.kept / name) != change.after:
+            raise gone(id, name, job.kept / name)
+    return job.kept / key

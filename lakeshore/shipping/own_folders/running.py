@@ -2,39 +2,53 @@
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import functools
 import os
+import re
+import shutil
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NotRequired, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
+from lakeshore.base import copying
 from lakeshore.base.integrations.imports import patched
+from lakeshore.base.locks import RLock
 from lakeshore.base.text import some
 from lakeshore.base.threads import in_background
 from lakeshore.errors import TransportError
 from lakeshore.operations.members import Members
 from lakeshore.operations.stored import WorkspaceReport
-from lakeshore.shipping.own_folders import baseline
-from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_users_name
+from lakeshore.shipping.kernel_guard import is_placeholder
+from lakeshore.shipping.own_folders import baseline, intentions
+from lakeshore.shipping.own_folders.appends import RESULTS, Use
+from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_private, is_users_name
+from lakeshore.shipping.own_folders.intentions import callers, if_found, with_functions
 from lakeshore.shipping.own_folders.layout import Area, JobFolder, Record, discard, discard_old
 from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, own_move
 from lakeshore.shipping.own_folders.publishing import is_vacant, publish, publish_live
-from lakeshore.shipping.own_folders.sharing import Sharing
 from lakeshore.shipping.own_folders.tree import Tree
-from lakeshore.shipping.own_folders.writes import Writes
 from lakeshore.shipping.returned import names_by_reason, state_of
 from lakeshore.tracking import accesses
+from lakeshore.tracking.accesses import Access, absolute
 from lakeshore.tracking.reads import Reads
 from lakeshore.tracking.stamps import ABSENCES, FileUse, stamp_of
 
 _LIVE_SECONDS: Final = 1.0
 _LIVE_SHARE: Final = 0.02
 """The part of a job's time that may go into showing its files while it runs."""
+NAMED_BYTES: Final = 256 * 1024 * 1024
+"""The total size of the linked files that are copied because the cell or a command names them."""
+_LARGEST_NAMED_BYTES: Final = 32 * 1024 * 1024
+_MOST_LINKS: Final = 40
+_SHELL_TEST: Final = re.compile(r"""(?:\[|\btest) (?:! )?-[efs] ["']?([^\s"';]+)""")
+_DATABASES: Final = (".db", ".sqlite", ".sqlite3")
+_EMPTY_BYTES: Final = 1024
 
 
 class Leftover(TypedDict):
@@ -277,3 +291,258 @@ def _explained(action: str) -> Iterator[None]:
             f"a job of the sweep could not {action}: {error}. Check that the disk has space, and that the "
             "worker may write there."
         ) from error
+
+
+class Writes:
+    """The listeners for one attempt. They create the file `failure` if a copy fails."""
+
+    def __init__(self, tree: Tree, failure: Path) -> None:
+        self._tree = tree
+        self._failure = failure
+        self._room_bytes = NAMED_BYTES
+        self._linked = {entry.state for entry in tree.entries.values() if entry.kind == "link"}
+        self._lock = RLock()
+
+    def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Handle an audit event. This is the listener for `accesses.watching_events`."""
+        if event == "open" and not arguments[2] & accesses.WRITING:
+            return
+        with accesses.unobserved():
+            if event == "open" and not arguments[2] & (os.O_TRUNC | os.O_APPEND):  # it would keep any rows
+                self._note("look", absolute(arguments[0]))
+            if event in accesses.COMMANDS:
+                self.expect(accesses.texts_of(arguments[accesses.COMMANDS[event]]))
+            elif event in ("open", "os.truncate", "os.utime", "os.chmod"):
+                self._detach(os.fsdecode(arguments[0]))
+            elif event == "sqlite3.connect":
+                path, options = accesses.database_of(arguments[0])
+                for suffix in () if "mode=ro" in options else ("", "-wal", "-shm"):
+                    self._detach(path + suffix)
+            elif event in ("os.remove", "shutil.rmtree") and arguments[-1] in (-1, None):
+                self._remove(absolute(arguments[0]), is_tree=event == "shutil.rmtree")
+
+    def on_access(self, access: Access, path: str) -> None:
+        """Record a use of a file. This is the listener for `accesses.watching`."""
+        if access in ("append", "write", "remove") or (access == "read" and path.endswith(RESULTS)):
+            self._note(access, path)
+        elif access == "look" and accesses.is_in_background():  # a program has reported it
+            self._note("look", path)
+        elif access in ("look", "read") and not os.path.lexists(path):
+            with accesses.unobserved():
+                caller = next(callers(), None)
+                if caller is not None and caller.is_users:
+                    self._note("look", path)
+                    self._note(if_found(caller.site), path)
+
+    def _note(self, use: Use, path: str) -> None:
+        if path.startswith(self._tree.move.tree):
+            with accesses.unobserved():
+                self._tree.appends.note(use, os.path.relpath(path, self._tree.job.own))
+
+    def expect(self, texts: Iterable[str]) -> None:
+        """Prepare for a command, or for a cell with these strings."""
+        texts = [self._tree.move.to_host(text) for text in texts]
+        for word in _SHELL_TEST.findall(" ".join(texts)):
+            self._note("look", absolute(word))
+        for word, is_appended in accesses.redirections_in(texts):
+            self._note("append" if is_appended else "write", absolute(word))
+            self._detach(word)
+        for path in sorted(accesses.named_in(texts), key=os.path.getsize):
+            name = self._tree.name_of(path) or ""
+            entry = self._tree.entries.get(name)
+            if entry is None or not self._tree.is_linked(name) or is_private(name, entry):
+                continue
+            if entry.size_bytes <= min(self._room_bytes, _LARGEST_NAMED_BYTES):
+                self._room_bytes -= entry.size_bytes
+                self._detach(path)
+
+    def _detach(self, given: str) -> None:
+        path = Path(given).absolute()
+        for _ in range(_MOST_LINKS):
+            path = path.parent.resolve() / path.name
+            name = self._tree.name_of(str(path))
+            if name is None:
+                return
+            with self._lock:
+                if is_placeholder(str(path)):
+                    return
+                if self._is_shared(name, path):
+                    self._copy(path)
+            if not path.is_symlink():
+                return
+            path = path.parent / path.readlink()
+
+    def _is_shared(self, name: str, path: Path) -> bool:
+        """Tell a link to the baseline, which the job may have renamed, from one that the job has made."""
+        if not self._tree.is_linked(name):
+            return False
+        return name in self._tree.entries or path.is_symlink() or state_of(path) in self._linked
+
+    def _copy(self, path: Path) -> None:
+        try:
+            copying.detach(path)
+        except OSError:
+            self._failure.touch()
+
+    def _remove(self, path: str, *, is_tree: bool) -> None:
+        """Remove the real counterpart of a path that all jobs share, such as ``../out``."""
+        self._note("remove", path)
+        real = self._tree.move.to_submitter(path)
+        if state_of(path) != real or self._tree.name_of(path) is not None:
+            return
+        if is_tree:
+            shutil.rmtree(real)
+            Path(path).unlink()
+            Path(path).mkdir()  # for the call, which refuses a link
+        else:
+            Path(real).unlink()
+
+
+class Sharing:
+    """The listeners that replace a path of a job with a link to the project's, just before it is used."""
+
+    def __init__(self, tree: Tree, *, cell_only_inserts: bool) -> None:
+        self._cell_only_inserts = cell_only_inserts
+        self._tree = tree
+        self._job = tree.job
+        self._numbered: set[Path] = set()
+        self._reserved: set[str] = set()
+        self._lock = RLock()
+
+    def _name_of(self, path: Any) -> str | None:
+        """Return the name of one of the job's paths, which is empty for its directory."""
+        name = self._tree.name_of(accesses.absolute(path) + os.sep)
+        return name and name.removesuffix(os.sep)
+
+    def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Handle an audit event. This is a listener for `accesses.watching_events`."""
+        if event == "open":
+            return
+        with accesses.unobserved():
+            if event == "sqlite3.connect":
+                self._connect(accesses.database_of(arguments[0])[0])
+            elif event in ("os.listdir", "os.scandir"):
+                self._show_runs(self._name_of(arguments[0] or "."))
+            elif event in accesses.GLOBS:
+                self._show_runs(self._name_of(accesses.glob_of(event, arguments)[0]))
+            elif event in ("os.rename", "os.remove") and arguments[-1] in (-1, None):
+                self._move(arguments[0], self._name_of(arguments[1]) if event == "os.rename" else None)
+
+    def on_access(self, access: accesses.Access, path: str) -> None:
+        """Handle a use of a file. This is a listener for `accesses.watching`."""
+        name = self._tree.name_of(path)
+        if name is None:
+            return
+        with accesses.unobserved():
+            is_results = access in ("look", "read", "name") and name.endswith(RESULTS) and _collects()
+            if is_results or (
+                access == "look" and name.endswith(_DATABASES) and self._only_inserts(if_exists=True)
+            ):
+                self._share(name)
+            elif (
+                access in ("write", "append")
+                and "share" in self._tree.appends.uses_of(name)
+                and not os.path.lexists(path)
+            ):
+                self._tree.link_to_project(name, "share")  # the job has moved the old version away
+            elif access in ("look", "mkdir") and name not in self._reserved and not os.path.lexists(path):
+                self._show_taken(name)
+                if access == "mkdir" and Path(name).parent in self._numbered and self._may_link(name):
+                    self._reserved.add(name)  # before another job takes the number
+                    (self._job.project / name).mkdir(parents=True, exist_ok=True)
+
+    def _connect(self, path: str) -> None:
+        own = self._tree.move.to_host(path)
+        name = self._name_of(own)
+        # Code that has found no database expects an empty one.
+        if not name or path == ":memory:" or self._tree.appends.uses_of(name) & {"look", "write"}:
+            return
+        # A tracker opens the project's file directly. An earlier connection may have changed the job's own.
+        if own != path or (not self._tree.change_of(name) and self._only_inserts(if_exists=False)):
+            self._share(name)
+
+    def _only_inserts(self, *, if_exists: bool) -> bool:
+        users = [caller for caller in callers() if caller.is_users and caller.site.statements]
+        if not users:  # a connection of an earlier cell is being opened again
+            return self._cell_only_inserts
+        scopes = tuple(scope for each in users for scope in with_functions(each.site.scope, each.namespace))
+        return intentions.if_found(users[0].site) != "remove" and intentions.only_inserts(
+            scopes, if_exists=if_exists
+        )
+
+    def _may_link(self, name: str) -> bool:
+        """Return False if the job has cleared a path, must start without it, or reaches it through a link."""
+        own = self._job.own / name
+        is_cleared = self._tree.appends.was_removed(name) or name in self._job.record.undone
+        return not is_cleared and own.parent.resolve() == own.parent and not is_placeholder(str(own))
+
+    def _share(self, name: str) -> None:
+        tree = self._tree
+        with self._lock:
+            uses = tree.appends.uses_of(name)
+            entry = tree.entries.get(name)
+            if tree.is_shared(name) or not self._may_link(name) or (entry is not None and not entry.is_file):
+                return
+            # A job that finds no file may begin with an empty one. Any other write has made it its own.
+            own = self._job.own / name
+            is_begun = (
+                entry is None and "look" in uses and own.exists() and own.stat().st_size <= _EMPTY_BYTES
+            )
+            if "append" in uses or ("write" in uses and not is_begun):
+                return
+            real = self._job.project / name
+            if own.parent.exists():
+                real.parent.mkdir(parents=True, exist_ok=True)
+            if own.exists() and not real.exists():
+                shutil.copy2(own, real)
+            if real.parent.exists():
+                tree.link_to_project(name, "share")
+            else:  # the link is made when the job writes the file
+                tree.appends.note("share", name)
+
+    def _move(self, source: Any, target: str | None) -> None:
+        """Make the coming rename or removal act on a shared file, and not only on the link to it."""
+        name = self._name_of(source)
+        if name and self._tree.is_shared(name) and Path(source).exists():
+            Path(source).unlink()
+            shutil.move(self._job.project / name, source)
+        if target and "share" in self._tree.appends.uses_of(target):
+            self._tree.link_to_project(target, "share")
+            shutil.move(source, self._job.project / target)
+            Path(source).symlink_to(self._job.project / target)
+
+    def _show_taken(self, name: str) -> None:
+        """Show a path of another job to code that is searching for a free name."""
+        caller = next(callers(), None)
+        if caller is not None and intentions.probes(caller.site):
+            self._numbered.add(Path(name).parent)
+            self._show(name)
+        else:  # as in `len(os.listdir(runs)) if os.path.isdir(runs) else 0`
+            self._show_runs(name)
+
+    def _show_runs(self, folder: str | None) -> None:
+        """Show the numbered entries of other jobs to code that is counting them."""
+        caller = None if folder is None else next(callers(), None)
+        if folder is None or caller is None or not caller.is_users or not intentions.counts(caller.site):
+            return
+        self._numbered.add(Path(folder))
+        written = map(Path, self._tree.appends.names("write"))
+        if folder and any(each.match(f"{folder}/*[0-9]*") for each in written):  # it counts its own files
+            return
+        code = ast.unparse(caller.site.scope)
+        for path in (self._job.project / folder).glob("*[0-9]*"):
+            stem = re.split(r"\d", path.name)[0]
+            if folder or re.search(rf"""['"/]{re.escape(stem)}[{{%*'"]""", code):
+                self._show(str(Path(folder, path.name)))
+
+    def _show(self, name: str) -> None:
+        if (
+            not os.path.lexists(self._job.own / name)
+            and (self._job.project / name).exists()
+            and self._may_link(name)
+        ):
+            self._tree.link_to_project(name, "see")
+
+
+def _collects() -> bool:
+    return any(intentions.collects(caller.site) for caller in callers() if caller.is_users)

@@ -19,7 +19,7 @@ from lakeshore.shipping.own_folders.layout import Change, JobFolder, discard
 from lakeshore.shipping.own_folders.paths import OwnMove
 from lakeshore.shipping.placed_files import adopt_written
 from lakeshore.shipping.returned import ABSENT, state_of
-from lakeshore.shipping.spelling_links import is_spelling_link
+from lakeshore.shipping.spellings import is_spelling_link
 from lakeshore.tracking.stamps import identity_of
 
 _UNKEPT: Final = (

@@ -1,40 +1,62 @@
-"""`TreeWorkspace`: run an owner's job in its tree, and store the files that it has written there."""
+"""`TreeWorkspace`: run an owner's job in its tree, and store the files that it has written there.
+
+Merge the rows of a running job early, if a new job was sent a copy of them.
+
+The owner has fetched that copy from the running job. As a newer version, it would replace the rows of other
+jobs in the projects, and its own rows would be added a second time when the running job ends.
+
+Protect the large files that a job shares with other jobs through hard links.
+
+Python's writes are seen in advance, so the job gets a copy first. Those of programs and C libraries are not.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
+import fcntl
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NamedTuple
 
-from lakeshore.base import copying
+from lakeshore import settings
+from lakeshore.base import copying, posix
 from lakeshore.base.integrations.imports import patched
 from lakeshore.base.text import some
 from lakeshore.errors import TransportError
 from lakeshore.operations.stored import WorkspaceReport
+from lakeshore.outputs import rows
 from lakeshore.outputs.owner_folders import OwnerFolder
+from lakeshore.outputs.tree_area import TreeArea
 from lakeshore.shipping import traces
 from lakeshore.shipping.own_folders import running
-from lakeshore.shipping.own_folders.baseline import Entry
+from lakeshore.shipping.own_folders.appends import MOST_BYTES
+from lakeshore.shipping.own_folders.baseline import Baseline, Entry
 from lakeshore.shipping.own_folders.layout import discard
 from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, own_move
-from lakeshore.shipping.own_folders.running import OwnFolder, SweptJob
-from lakeshore.shipping.own_folders.sharing import Sharing
+from lakeshore.shipping.own_folders.running import OwnFolder, Sharing, SweptJob, Writes
 from lakeshore.shipping.owner_copies import OwnerCopies
-from lakeshore.shipping.owner_trees import descriptors, in_place, listing, programs
-from lakeshore.shipping.owner_trees.attempt import Attempt, Ending, Start
-from lakeshore.shipping.owner_trees.early_rows import merge_fetched_rows
-from lakeshore.shipping.owner_trees.links import OwnerWrites, noting_opened
-from lakeshore.shipping.owner_trees.places import NearTreeMove
-from lakeshore.shipping.returned import names_by_reason
+from lakeshore.shipping.owner_trees import attempt, tree
+from lakeshore.shipping.owner_trees.attempt import (
+    Attempt,
+    Ending,
+    Leaving,
+    NearTreeMove,
+    Start,
+    note_uses_so_far,
+)
+from lakeshore.shipping.owner_trees.tree import OwnerTree, PlacedJob
+from lakeshore.shipping.returned import names_by_reason, state_of
 from lakeshore.shipping.workspace import HostedJob, Workspace
 from lakeshore.shipping.written_files import is_reported, store_all
-from lakeshore.tracking import accesses
+from lakeshore.tracking import accesses, inotify
+from lakeshore.tracking.accesses import WRITING, unobserved
 from lakeshore.tracking.reads import MOST_FILES, Reads
-from lakeshore.tracking.stamps import FileUse
+from lakeshore.tracking.stamps import FileUse, identity_of, open_files
+from lakeshore.wire.content import name_of, size_of
+from lakeshore.wire.large import Source
 
 PLACE: Final = "place of the tree"
 """The key of the value that tells later attempts on any machine where the job's tree has been."""
@@ -54,6 +76,15 @@ _LARGE: Final = (
     "your jobs share {}, because it has too many files. What a program writes there stays on the worker, and "
     "is not stored with the job"
 )
+_FLAGS: Final = os.O_ACCMODE | os.O_APPEND
+_COPIED_BYTES: Final = 1024 * 1024 * 1024
+_PER_FILE_BYTES: Final = 1024 * 1024
+"""The total size of the copies that a job gets in case it writes them unseen, and what each adds to it."""
+_NAMED_BYTES: Final = 32 * 1024 * 1024
+"""A larger file is not copied merely because a cell names it."""
+_MOST_FOLDERS: Final = 2000
+_WRITTEN: Final = inotify.CHANGES & ~inotify.MODIFY
+"""Each write raises ``MODIFY``, which would overflow the queue."""
 
 
 class _Folder(OwnFolder):
@@ -101,7 +132,7 @@ class TreeWorkspace(Workspace):
 
     def _adapt_manifest(self) -> None:
         is_near = self.job.move is NearTreeMove
-        self._links = in_place.take_links(self.manifest, self.job.note, is_near=is_near)
+        self._links = tree.take_links(self.manifest, self.job.note, is_near=is_near)
 
     @property
     def _is_reported(self) -> bool:
@@ -178,9 +209,9 @@ class TreeWorkspace(Workspace):
     def _start(self) -> Start:
         """Return the present files, and the job's own versions of those that were sent."""
         copies = self.copies
-        needed = listing.folders_of(map(self._name_of, [*copies.paths(), f"{self.folder}/."]))
+        needed = tree.folders_of(map(self._name_of, [*copies.paths(), f"{self.folder}/."]))
         source = self._attempt.source()
-        entries = listing.Listing(self._projects, self._projects, needed, self._top).entries()
+        entries = tree.Listing(self._projects, self._projects, needed, self._top).entries()
         for name in map(self._name_of, copies.of_other_jobs()):
             entries.pop(name, None)
         for path, copy in copies.create_aside(self.job.open_content).items():
@@ -188,14 +219,14 @@ class TreeWorkspace(Workspace):
         if source != self._projects:
             given = {*needed, *map(self._name_of, copies.paths())} & entries.keys()
             own = {*needed, *map(self._name_of, copies.own_versions())} & entries.keys()
-            inherited = listing.Listing(self._projects, source, needed, self._top).entries()
+            inherited = tree.Listing(self._projects, source, needed, self._top).entries()
             entries = (
                 {name: entries[name] for name in given} | inherited | {name: entries[name] for name in own}
             )
         created = self._inputs()
         links = {self._in_projects(name): link for name, link in self._links.items()}
-        linked = in_place.entries_for(links, entries, self.job.note)
-        folders = listing.folders_of([*created, *linked])
+        linked = tree.entries_for(links, entries, self.job.note)
+        folders = tree.folders_of([*created, *linked])
         return Start(dict(sorted(entries.items())), created | folders, linked)
 
     def _watch(self) -> contextlib.AbstractContextManager[None]:
@@ -217,9 +248,9 @@ class TreeWorkspace(Workspace):
         is_cell = "lazy_content" in self.job.options
         running.current.set(_Folder(tree, writes))
         with (
-            descriptors.carried_over(tree, self._direct),
-            contextlib.nullcontext() if is_cell else programs.noting_uses(tree, self._direct),
-            programs.sharing_reports(tree),
+            carried_over(tree, self._direct),
+            contextlib.nullcontext() if is_cell else attempt.noting_uses(tree, self._direct),
+            attempt.sharing_reports(tree),
             noting_opened(tree),
             patched(SWEEP_PATCHES),
             accesses.watching_events(sharing.on_event),
@@ -255,7 +286,7 @@ class TreeWorkspace(Workspace):
                 with self._attempt.turn():
                     ending = self._attempt.leave(tree, has_succeeded=has_succeeded)
                     self._ending = ending._replace(sources=shared | ending.sources)
-                    descriptors.park(self._projects)
+                    park_descriptors(self._projects)
                     self._keep_versions(self._ending.sources)
             except OSError as error:  # such as a full disk. The next job finishes for this one
                 self._ending = self._attempt.abandon(tree, error)
@@ -353,3 +384,184 @@ def _explained(action: str) -> Iterator[None]:
         raise TransportError(
             f"the job could not {action}: {error}. Check that the worker's LAKESHORE_HOME has free space."
         ) from error
+
+
+def merge_fetched_rows(area: TreeArea, sent: Mapping[str, str]) -> None:
+    """Do so for the `sent` content names, by their paths in the projects. Call this within a turn."""
+    logs = {name: content for name, content in sent.items() if rows.has_suffix(name, rows.LOGS)}
+    for claim in area.running.iterdir() if logs else ():
+        job = PlacedJob.read(area, claim.name)
+        if job is None or job.is_swept or job.record.state != "running":  # a sweep merges its own rows
+            continue
+        if job.parent is not None and (area.running / job.parent).exists():  # its rows go to that job
+            continue
+        started_at = claim.stat().st_mtime
+        names = [name for name, content in logs.items() if _is_copy_of(job.own / name, content, started_at)]
+        if names:
+            _merge(job, {name: size_of(logs[name]) for name in names})
+
+
+def _is_copy_of(path: Path, content: str, written_since: float) -> bool:
+    """Return whether a content is the beginning of a file that a job has written."""
+    size_bytes = size_of(content)
+    with contextlib.suppress(OSError):  # the job has no such file
+        if path.is_symlink() or path.stat().st_mtime < written_since or size_bytes > MOST_BYTES:
+            return False
+        return name_of(Source.of(rows.start_of(path, size_bytes))) == content
+    return False
+
+
+def _merge(job: PlacedJob, sizes: Mapping[str, int]) -> None:
+    tree = OwnerTree(job, Baseline.read(job.baseline))
+    note_uses_so_far(tree)
+    leaving = Leaving(tree, job.project)
+    for name, size_bytes in sizes.items():
+        with contextlib.suppress(FileNotFoundError):  # the job has just removed it
+            if size_bytes > tree.first_size(name) and _has_only_appended(tree, name):
+                leaving.merge_so_far(name)
+    job.save_facts()
+
+
+def _has_only_appended(tree: OwnerTree, name: str) -> bool:
+    entry = tree.entries.get(name)
+    original = Path(tree.baseline.source_of(entry)) if entry is not None and entry.is_file else None
+    return tree.appends.is_append_only(name, original, tree.first_size(name))
+
+
+class _Open(NamedTuple):
+    name: str
+    identity: tuple[int, int] | None
+
+
+_left_open: dict[int, _Open] = {}
+"""The files of the last job's tree that are still open for writing, by their descriptors."""
+
+
+@contextlib.contextmanager
+def carried_over(tree: OwnerTree, written: set[str]) -> Iterator[None]:
+    """Reopen the files of the last job. After the block, note which of the `written` paths are still open."""
+    with unobserved():
+        paths = {_enter(descriptor, file, tree) for descriptor, file in _left_open.items()}
+    _left_open.clear()
+    try:
+        yield
+    finally:
+        with unobserved():
+            paths.update(written.copy())
+            descriptors = open_files() if paths else {}
+            for path in filter(None, paths):
+                name = tree.name_of(path)
+                identity = identity_of(path)
+                if name is not None and identity in descriptors and os.path.realpath(path) == path:
+                    _left_open[descriptors[identity]] = _Open(name, identity)
+
+
+def park_descriptors(projects: Path) -> None:
+    """Let what is written until the next job, such as a buffer at the process's exit, reach the projects."""
+    for descriptor, file in _left_open.items():
+        with contextlib.suppress(OSError):  # it has been closed, or the file has been removed
+            if flags := _flags_of(descriptor, file):
+                _reopen(descriptor, projects / file.name, flags)
+                _left_open[descriptor] = file._replace(identity=identity_of(f"{projects}/{file.name}"))
+
+
+def _enter(descriptor: int, file: _Open, tree: OwnerTree) -> str | None:
+    """Make a descriptor refer to a tree's version of its file. Return that path, or None if it is closed."""
+    path = tree.job.own / file.name
+    with contextlib.suppress(OSError):  # as above
+        if flags := _flags_of(descriptor, file):
+            if tree.is_linked(file.name):
+                copying.detach(path)
+            if flags & os.O_APPEND:
+                tree.appends.note("append", file.name)
+            _reopen(descriptor, path, flags)
+            return str(path)
+    return None
+
+
+def _flags_of(descriptor: int, file: _Open) -> int:
+    """Return the flags of a descriptor, or 0 unless it still writes to the file."""
+    found = os.fstat(descriptor)
+    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & _FLAGS
+    return flags if (found.st_dev, found.st_ino) == file.identity and flags & WRITING else 0
+
+
+def _reopen(descriptor: int, path: Path, flags: int) -> None:
+    with posix.opened(path, flags) as new:
+        os.lseek(new, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+        os.dup2(new, descriptor, inheritable=os.get_inheritable(descriptor))
+
+
+class OwnerWrites(Writes):
+    """The listeners for one attempt. `sent` has the job's inputs, which are copied only for a known write.
+
+    Attributes
+    ----------
+    has_programs : bool
+        Whether the job has started a program.
+    """
+
+    def __init__(self, tree: OwnerTree, failure: Path, top: str, sent: Container[str]) -> None:
+        super().__init__(tree, failure)
+        self.has_programs = False
+        self._room_bytes = _COPIED_BYTES
+        linked = (name for name, entry in tree.entries.items() if entry.kind == "link")
+        self._outputs = {name for name in linked if name not in sent and name.startswith(f"{top}/")}
+
+    def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Handle an audit event. This is the listener for `accesses.watching_events`."""
+        super().on_event(event, arguments)
+        # Libraries start programs to examine the machine while they are imported.
+        if event in accesses.COMMANDS and not self.has_programs and not accesses.is_importing():
+            self.has_programs = True
+            with accesses.unobserved():
+                self._copy_outputs(self._outputs)
+
+    def expect(self, texts: Iterable[str]) -> None:
+        """Prepare for a command, or for a cell with these strings."""
+        texts = [self._tree.move.to_host(text) for text in texts]
+        room_bytes = self._room_bytes
+        self._room_bytes = 0  # a named input may be a data set
+        super().expect(texts)
+        self._room_bytes = room_bytes
+        named = self._outputs.intersection(map(self._tree.name_of, accesses.named_in(texts)))
+        self._copy_outputs(name for name in named if self._tree.entries[name].size_bytes <= _NAMED_BYTES)
+
+    def _copy_outputs(self, names: Iterable[str]) -> None:
+        """Copy files that earlier jobs have left. The latest ones are the most likely to be written again."""
+        entries = self._tree.entries
+        for name in sorted(names, key=lambda name: -entries[name].modified_ns):
+            cost_bytes = entries[name].size_bytes + _PER_FILE_BYTES
+            if cost_bytes <= self._room_bytes and self._tree.is_linked(name):
+                self._room_bytes -= cost_bytes
+                self._detach(f"{self._tree.job.own}/{name}")
+
+    def _remove(self, path: str, *, is_tree: bool) -> None:
+        entry = self._tree.entries.get(self._tree.name_of(path) or "")
+        if is_tree and entry is not None and entry.kind == "large" and state_of(path) == entry.source:
+            Path(path).unlink()
+            Path(path).mkdir()  # for the call, which refuses a link
+        super()._remove(path, is_tree=is_tree)
+
+
+@contextlib.contextmanager
+def noting_opened(tree: OwnerTree) -> Iterator[None]:
+    """Find `tree.opened` for the block. A directory only gets the events for its own link to a file."""
+    pid = os.getpid()
+    folders = {name.rpartition("/")[0] for name, entry in tree.entries.items() if entry.kind == "link"}
+    source = inotify.of_process() if 0 < len(folders) <= _MOST_FOLDERS and settings.uses_inotify() else None
+    if source is None:
+        yield
+        return
+    paths = filter(os.path.isdir, (f"{tree.job.own}/{folder}" for folder in folders))
+    is_complete = all(source.watch(path, _WRITTEN) for path in paths)
+    try:
+        yield
+    finally:
+        if os.getpid() == pid:
+            events: list[inotify.Event] = []
+            while batch := list(source.events()):
+                events += batch
+            source.clear()
+            if is_complete and not any(event.mask & inotify.OVERFLOW for event in events):
+                tree.opened = {tree.name_of(event.path) or "" for event in events}

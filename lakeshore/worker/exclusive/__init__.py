@@ -1,6 +1,6 @@
 """Give each job its GPUs to itself, among all workers of a machine that were started with ``--exclusive``.
 
-The workers have no coordinator. Each GPU has four `locks` instead:
+The workers have no coordinator. Each GPU has four locks instead:
 
 ==========  ==============================================================================================
 ``turn``    Held by the worker that claims the next job for the GPU, so that busy queues alternate.
@@ -15,7 +15,6 @@ Only the last two are needed for safety. A deadlock is impossible: ``turn`` is i
 ``memory`` without ``job`` gives it up on request. The workers of one command also share the lock ``claim``,
 so that a job reserves its GPUs before the job behind it is claimed.
 
-`admission` decides when a slot may claim a job, `runner` gets the GPUs for that job, and `tenants` clears
-them afterwards, with `leftovers`. `gauge` detects other programs, `idle_first` avoids them, and `status`
-informs the plane.
+`runner` decides when a slot may claim a job, gets the GPUs for that job, and clears them afterwards, with
+`leftovers`. `status` has the locks, detects other programs, and informs the plane.
 """

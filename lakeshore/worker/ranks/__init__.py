@@ -17,7 +17,6 @@ Nothing is forked, so it does not matter whether the kernel or the worker has st
 The ranks meet twice. No rank calls the function before all have loaded it, and rank 0 stores its files and
 its result only after the others have exited. A job's files therefore include what any rank has written.
 
-In the worker, `environment` prepares the variables, `group` supervises, `conversation` follows one rank,
-`log` merges the output, and `verdict` chooses the outcome. `member` is the part within a rank, and
-`alone` refuses a trainer that ignores the other ranks.
+In the worker, `environment` prepares the variables, and `group` supervises the ranks, merges their output
+and chooses the outcome. `member` is the part within a rank, which refuses a trainer that ignores the others.
 """

@@ -44,10 +44,10 @@ from lakeshore.worker.full_disk import retry_unless_full
 from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints, positions, remembered
-from lakeshore.worker.reporting.beginnings import BEGINNING
 from lakeshore.worker.reporting.gathering import Gathering
 from lakeshore.worker.reporting.log_buffer import LogBuffer, note_item
 from lakeshore.worker.reporting.positions import Position
+from lakeshore.worker.reporting.remembered import BEGINNING
 
 if TYPE_CHECKING:
     from lakeshore.metrics.meter import Meter
@@ -436,7 +436,7 @@ class Journals:
         return read(frames)
 
     def store_beginning(self) -> None:
-        """Give a call that resumes a checkpoint, unless it has one. See `beginnings`."""
+        """Give a call that resumes a checkpoint, unless it has one. See `remembered`."""
         first = next(self.stored_frames(), None) if self._job.claimed.fence > 1 else None
         if first is None:
             self.checkpoint([BEGINNING], wait=True)

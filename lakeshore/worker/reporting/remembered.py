@@ -1,4 +1,11 @@
-"""Small values that an attempt of a job leaves for later attempts, in the job's variables journal."""
+"""Small values that an attempt of a job leaves for later attempts, in the job's variables journal.
+
+The checkpoint of a call that resumes, before its first snapshot and after an exception.
+
+If a job has a checkpoint, the store deletes the values that came after it, and the next attempt yields them
+under the same numbers. A reader thus sees each value once. The *beginning* is a checkpoint without a value,
+which has that effect from the job's first value on.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +13,14 @@ from typing import Any, Final
 
 from lakeshore import wire
 from lakeshore.operations.frames import frames_so_far
-from lakeshore.planes.contract import VARIABLES_SUFFIX, Plane
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import VARIABLES_SUFFIX, Claimed, Plane
+from lakeshore.worker.reporting import checkpoints, positions
 
 FORGET: Final = "forget the earlier attempts"
 """After this value, later attempts do not get those that came before it."""
 _PACKED_FORGET: Final = wire.pack(FORGET)
+BEGINNING: Final = wire.Frame(wire.FrameKind.BEGIN, 0, meta={"beginning": True}).to_bytes()
 
 
 def frames_of(value: Any, *, is_first: bool) -> list[bytes]:
@@ -46,3 +56,13 @@ def _continues(start: wire.Event) -> bool:
     meta = start.meta or {}
     # The journals of earlier releases do not say, but a job that starts afresh is at attempt 1.
     return bool(meta.get("continues", meta["attempt"] > 1))
+
+
+def start_afresh(plane: Plane, claimed: Claimed, worker_id: str) -> None:
+    """Make the next attempt start from the beginning, unless the function saves checkpoints of its own."""
+    first = next((frame for _, frame in checkpoints.stored(plane, claimed.id)), BEGINNING)
+    if first != BEGINNING and not positions.has_snapshot(plane, claimed.id):
+        return
+    capabilities(plane).checkpoint(claimed.id, worker_id, frame=None, fence=claimed.fence)
+    frames = frames_of(FORGET, is_first=True)
+    plane.journal_extend(claimed.id + VARIABLES_SUFFIX, frames, worker_id=worker_id, fence=claimed.fence)

@@ -1,4 +1,4 @@
-"""Ask a job's process where it is.
+"""Ask a job's process where its threads are, and read that without stopping them.
 
 A child process has a thread that waits for questions on one pipe, and answers with a line of JSON on another.
 That thread cannot run while a call into compiled code holds the GIL. On Linux, the worker then sends it a
@@ -10,17 +10,24 @@ from __future__ import annotations
 
 import contextlib
 import faulthandler
+import gc
 import json
+import linecache
+import operator
 import os
 import re
 import signal
 import sys
 import threading
+from collections.abc import Iterator, Sequence
+from itertools import groupby, islice
 from pathlib import Path
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import Final, NamedTuple, Protocol
 
+from lakeshore import version
 from lakeshore.base.locks import Lock
-from lakeshore.metrics.stacks import Condition, Place, Section
+from lakeshore.metrics.stacks import UNKNOWN, Condition, Place, Section
 from lakeshore.worker.children import polling
 
 _PIPE_BYTES: Final = 65536
@@ -34,6 +41,23 @@ _DUMPED_THREAD: Final = re.compile(r"^(?:Current thread|Thread) 0x([0-9a-f]+)", 
 _DUMPED_CALL: Final = re.compile(r'^  File "(.*)", line (\d+) in (.*)$', re.MULTILINE)
 _ESCAPE: Final = re.compile(r"\\x([0-9a-f]{2})|\\u([0-9a-f]{4})|\\U00(0[0-9a-f]{5})")
 _WAITS: Final = re.compile(rb"^voluntary_ctxt_switches:\s+(\d+)", re.MULTILINE)
+MOST_THREADS: Final = 4
+MOST_CALLS: Final = 20
+LONGEST_TEXT: Final = 160
+_OUTER_CALLS: Final = 5
+"""How many of `MOST_CALLS` are taken from the outer end of a deep stack."""
+_INNER_LIBRARY_CALLS: Final = 3
+_MOST_AWAITS: Final = 200
+_PACKAGE: Final = str(Path(version.__file__).parent) + os.sep
+_STANDARD: Final = str(Path(os.__file__).parent) + os.sep
+_INSTALLED: Final = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
+_EXECUTE: Final = str(Path(_PACKAGE, "worker", "execute.py"))
+_BODY: Final = str(Path(_PACKAGE, "functions", "body.py"))
+_CALLERS: Final = (_BODY, str(Path(_PACKAGE, "functions", "event_loop.py")), "<call>")
+"""The ends of the names of the files that call a job function."""
+_DRIVERS: Final = {"run_generator": "generator", "_in_loop": "body"}
+"""The functions of `_BODY` that run a generator or a coroutine, and their variables for it."""
+_ADAPTERS: Final = ("async_generator_asend", "coroutine_wrapper")
 
 
 class Sample(NamedTuple):
@@ -64,7 +88,6 @@ class ThreadProbe:
 
     def read(self) -> Sample:
         """Return the stack of the job's thread. The other threads may belong to anything."""
-        from lakeshore.worker.reporting.stack_samples import sample  # a child's start does not need it
 
         return Sample(Condition.ANSWERS, sample(self._thread, with_others=False))
 
@@ -184,7 +207,6 @@ class ChildProbe:
     def _dumped_sections(self) -> list[Section]:
         if not self._dump or self._pipes.ids is None:
             return []
-        from lakeshore.worker.reporting.stack_samples import sections_of  # see `ThreadProbe`
 
         _, *parts = _DUMPED_THREAD.split(self._dump)
         stacks = {int(id, 16): _dumped_places(text) for id, text in zip(parts[::2], parts[1::2], strict=True)}
@@ -215,7 +237,6 @@ def _waits_of_threads(pid: int) -> dict[int, int]:
 def answer_on(questions: int, answers: int) -> None:
     """Start the thread of a child process that answers. Call this in the thread that runs the jobs."""
     # The thread must import nothing: the job may hold the lock of a module, or record its imports.
-    from lakeshore.worker.reporting.stack_samples import sample
 
     os.set_inheritable(questions, False)
     os.set_inheritable(answers, False)
@@ -241,3 +262,130 @@ def answer_on(questions: int, answers: int) -> None:
                 write(sections)
 
     threading.Thread(target=serve, name="lakeshore-stack", daemon=True).start()
+
+
+def sample(thread: int, *, with_others: bool) -> list[Section]:
+    """Return the stack of a job's thread and, if `with_others`, of other threads that run the user's code."""
+    tops = _top_frames()
+    del tops[threading.get_ident()]  # this very frame would be in a cycle
+    frames = _outermost_first(tops.pop(thread, None))
+    own = [*map(_place_of, frames)]
+    waiting = [*map(_place_of, _suspended(frames))]
+    if waiting:  # the thread is in the event loop, or is storing a yielded value
+        own = [Place(_BODY, 0, ""), *waiting]
+    others = [[*map(_place_of, _outermost_first(top))] for top in tops.values()] if with_others else []
+    return sections_of(own, others)
+
+
+def _top_frames() -> dict[int, FrameType]:
+    if sys.version_info >= (3, 11, 9) or not gc.isenabled():
+        return sys._current_frames()
+    # A collection within this call can deadlock (CPython's issue 106883). No other thread runs in between.
+    _, tops, _ = map(operator.call, (gc.disable, sys._current_frames, gc.enable))
+    return tops  # type: ignore[return-value]
+
+
+def _outermost_first(frame: FrameType | None) -> list[FrameType]:
+    frames = []
+    while frame is not None:
+        frames.append(frame)
+        frame = frame.f_back
+    return frames[::-1]
+
+
+def _suspended(frames: list[FrameType]) -> list[FrameType]:
+    """Return the frames of the job's generator or coroutine, unless it is running."""
+    for frame in frames:
+        code = frame.f_code
+        if code.co_filename == _BODY and code.co_name in _DRIVERS:
+            driven = frame.f_locals.get(_DRIVERS[code.co_name])
+            return list(islice(_awaited(driven), _MOST_AWAITS))
+    return []
+
+
+def _awaited(link: object) -> Iterator[FrameType]:
+    while True:
+        if type(link) is GeneratorType and not link.gi_running:
+            frame, link = link.gi_frame, link.gi_yieldfrom
+        elif type(link) is CoroutineType and not link.cr_running:
+            frame, link = link.cr_frame, link.cr_await
+        elif type(link) is AsyncGeneratorType:
+            frame, link = link.ag_frame, link.ag_await
+        elif type(link).__name__ in _ADAPTERS:
+            frame, link = None, _adapted_by(link)
+        else:
+            return
+        if frame is not None:
+            yield frame
+
+
+def _adapted_by(adapter: object) -> object:
+    """Return the generator or the coroutine that an adapter runs. It has no attribute for that."""
+    parts = gc.get_referents(adapter)
+    return parts[0] if parts else None
+
+
+def _place_of(frame: FrameType) -> Place:
+    """Describe a frame. No file is opened, since that would count as an input of the job."""
+    file = frame.f_code.co_filename
+    line = frame.f_lineno or 0
+    entry = linecache.cache.get(file, ())
+    lines = entry[2] if len(entry) == 4 and entry[1] is None else []  # the cached text of a file may be old
+    text = lines[line - 1].strip() if 0 < line <= len(lines) else ""
+    return Place(file, line, frame.f_code.co_name, text[: 2 * LONGEST_TEXT])
+
+
+def sections_of(own: Sequence[Place], others: Sequence[Sequence[Place]]) -> list[Section]:
+    """Return what a user wants to see of the complete stacks of the job's thread and of other threads."""
+    outside = max((n for n, place in enumerate(own) if place.file == _EXECUTE), default=0)
+    own = own[outside:]
+    calls = _from_users_code(own) or _from_function(own)
+    sections = [Section("", _shortened(calls))]
+    of_others = {_shortened(_from_users_code(places)) for places in others} - {()}
+    sections += [Section("another thread", places) for places in sorted(of_others)]
+    return sections[:MOST_THREADS]
+
+
+def is_users(place: Place) -> bool:
+    """Return whether a line is in a notebook, or in a module that is not installed."""
+    file = place.file
+    if file.startswith("<"):
+        return file.startswith(("<lakeshore ", "<ipython-input-"))
+    return bool(file) and not (file.startswith((_PACKAGE, _STANDARD)) or any(x in file for x in _INSTALLED))
+
+
+def _is_hidden(place: Place) -> bool:
+    return place.file.startswith((_PACKAGE, "<frozen importlib"))
+
+
+def _from_users_code(places: Sequence[Place]) -> Sequence[Place]:
+    first = next((n for n, place in enumerate(places) if is_users(place)), len(places))
+    return places[first:]
+
+
+def _from_function(places: Sequence[Place]) -> Sequence[Place]:
+    """Return the calls of a job function that is installed, or nothing while lakeshore's own code runs."""
+    for n in reversed(range(1, len(places))):
+        caller = places[n - 1].file
+        if caller.startswith(_PACKAGE) and caller.endswith(_CALLERS) and not _is_hidden(places[n]):
+            return places[n:]
+    return ()
+
+
+def _shortened(places: Sequence[Place]) -> tuple[Place, ...]:
+    """Keep the user's calls, the first call into each library, and the innermost calls."""
+    shown = [place for place in places if not _is_hidden(place)]
+    runs = [(is_own, list(run)) for is_own, run in groupby(shown, is_users)]
+    kept: list[Place] = []
+    for n, (is_own, run) in enumerate(runs, 1):
+        if is_own:
+            kept += run
+        elif n < len(runs):
+            kept.append(run[0])
+        elif len(run) <= _INNER_LIBRARY_CALLS + 2:
+            kept += run
+        else:
+            kept += [run[0], UNKNOWN, *run[-_INNER_LIBRARY_CALLS:]]
+    if len(kept) > MOST_CALLS:
+        kept[_OUTER_CALLS : _OUTER_CALLS - MOST_CALLS + 1] = [UNKNOWN]
+    return tuple(kept)

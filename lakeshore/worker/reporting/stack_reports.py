@@ -23,8 +23,7 @@ from lakeshore.base.text import encodable
 from lakeshore.functions.source import shown_file
 from lakeshore.metrics.stacks import MOST_PLACES, UNKNOWN, Condition, Place, Section, Stack
 from lakeshore.wire.envelope import stored_envelope
-from lakeshore.worker.reporting.stack_probes import Probe, Sample
-from lakeshore.worker.reporting.stack_samples import LONGEST_TEXT, MOST_THREADS, is_users
+from lakeshore.worker.reporting.stack_probes import LONGEST_TEXT, MOST_THREADS, Probe, Sample, is_users
 
 if TYPE_CHECKING:
     from lakeshore.worker.heartbeat import RunningJob

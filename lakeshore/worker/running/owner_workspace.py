@@ -22,7 +22,7 @@ from lakeshore.shipping.hidden import is_hidden
 from lakeshore.shipping.manifest import FileOptions, Manifest
 from lakeshore.shipping.moved_values import MoveCall
 from lakeshore.shipping.owner_copies import OwnerCopies
-from lakeshore.shipping.owner_trees.places import FarTreeMove, NearTreeMove
+from lakeshore.shipping.owner_trees.attempt import FarTreeMove, NearTreeMove
 from lakeshore.shipping.owner_trees.workspace import PLACE, TreeWorkspace
 from lakeshore.shipping.packs import FIRST_VERSION, Packer
 from lakeshore.shipping.standby import FarMove, StandbyMove, has_only_waited
@@ -231,7 +231,7 @@ class StrayFiles:
             self._in_code.add(path.removeprefix(self._code))
         elif self._home is not None and path.startswith(self._home) and not path.startswith(self._ours):
             name = path.removeprefix(self._home)
-            if not is_hidden(name):  # libraries keep their caches there, and `logins` names the rest
+            if not is_hidden(name):  # libraries keep their caches there, and `shared_account` names the rest
                 self._in_home.add(f"~/{name}")
 
     def _explain(self) -> None:

@@ -69,12 +69,12 @@ class _View(View):
 
     def is_shared(self, path: str) -> bool:
         """Return whether the running code adds a result to the file, or numbers its run."""
-        from lakeshore.shipping.own_folders import appends, callers, intentions  # only sweeps need them
+        from lakeshore.shipping.own_folders import appends, intentions  # only sweeps need them
 
         if path.endswith((".csv", ".tsv", ".jsonl", ".ndjson")) and self.siblings:
             self.shared.add(path)
         is_numbered = path[-1].isdigit() or Path(path).stem[-1:].isdigit() or Path(path).is_dir()
-        for caller in () if path in self.shared else callers.callers():
+        for caller in () if path in self.shared else intentions.callers():
             site = caller.site if caller.is_users else None
             collects = site and path.endswith(appends.RESULTS) and intentions.collects(site)
             counts = (

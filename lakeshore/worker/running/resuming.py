@@ -17,8 +17,7 @@ from lakeshore.wire.owned import FillingOpener
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints
 from lakeshore.worker.running import loading
-from lakeshore.worker.running.packing import Packer
-from lakeshore.worker.running.results import Results
+from lakeshore.worker.running.results import Packer, Results
 from lakeshore.worker.running.state import RunState
 from lakeshore.worker.running.uploads import Uploads
 

@@ -2,7 +2,7 @@
 
 ::
 
-    worker (`supply`)            spare (`spare`, `imports`)
+    worker (`supply`)            spare (`spare`, `plan`)
           | import, start              |
           |--------------------------->|--- fork ---> the job's process    on Linux, where that is safe
           |<---------------------------|      or

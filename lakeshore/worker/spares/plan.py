@@ -1,23 +1,32 @@
-"""What a spare imports, and the file through which a notebook says so before its first job."""
+"""What a spare imports ahead of a job, how a notebook says so, and the job's check of that."""
 
 from __future__ import annotations
 
+import contextlib
+import importlib
 import json
+import os
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from importlib.machinery import PathFinder
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from lakeshore.analysis.modules import namespace_of
+from lakeshore.analysis.modules import is_among_packages, namespace_of
 from lakeshore.base import hooks, posix
+from lakeshore.base.file_version import FileVersion
 from lakeshore.base.integrations.registry import package_of
+from lakeshore.functions.project.import_path import stamp_of
 from lakeshore.planes.place import short_id
-
-if TYPE_CHECKING:
-    from lakeshore.worker.options import Rules
+from lakeshore.worker.children import gpu_use
+from lakeshore.worker.children.outdated import OutdatedProcess
+from lakeshore.worker.options import Rules
+from lakeshore.worker.os_process import ProcessState
 
 OURS: Final = "lakeshore"
 _INTEGRATIONS: Final = "lakeshore.integrations."
+Changes = Mapping[str, str | None]
 
 
 class Conditions(NamedTuple):
@@ -95,3 +104,115 @@ def path_of(store: str, queue: str) -> Path:
         If this user has no private directory for it.
     """
     return posix.private_folder("preloads") / short_id(store, queue)
+
+
+@dataclass
+class _Imported:
+    """The libraries that were imported ahead of this process's first job, and under which conditions.
+
+    Attributes
+    ----------
+    changes : mapping
+        The environment variables of the expected job.
+    installations : dict
+        The version of each directory of installed packages.
+    packages : set of str
+        All top-level modules that the imports have loaded.
+    set_by_imports : dict
+        The variables that they have set, which the job would otherwise lack.
+    """
+
+    changes: Changes
+    folder: str
+    path: list[str]
+    installations: dict[str, FileVersion | None]
+    libraries: set[str] = field(default_factory=set)
+    packages: set[str] = field(default_factory=set)
+    set_by_imports: dict[str, str] = field(default_factory=dict)
+
+
+_imported: _Imported | None = None
+_of_job = Plan(Conditions("", None, ""), [], [])
+"""The conditions of the running job, and the libraries that a later process may import ahead."""
+
+
+def import_ahead(library: str, modules: Iterable[str], conditions: Conditions, rules: Rules) -> str | None:
+    """Import the modules of a library. Return one that has failed or opened a GPU, and spoiled the process.
+
+    All calls must have the same conditions.
+    """
+    with contextlib.nullcontext() if library == OURS else _as_in_job(library, conditions, rules):
+        for name in modules:
+            if name not in sys.modules and (not _try_import(name) or gpu_use.is_used_here()):
+                return name
+    return None
+
+
+@contextlib.contextmanager
+def _as_in_job(library: str, conditions: Conditions, rules: Rules) -> Iterator[None]:
+    global _imported
+    if _imported is None:
+        installations = {entry: stamp_of(entry) for entry in sys.path if is_among_packages(entry)}
+        _imported = _Imported(conditions.changes(rules), conditions.folder, list(sys.path), installations)
+    state = ProcessState(environ=True)
+    modules_before = set(sys.modules)
+    for name, value in _imported.changes.items():
+        os.environ.pop(name, None) if value is None else os.environ.update({name: value})
+    of_job = dict(os.environ)
+    os.environ.update(_imported.set_by_imports)
+    with contextlib.chdir(_imported.folder):
+        yield
+    _imported.set_by_imports = dict(os.environ.items() - of_job.items())
+    _imported.libraries.add(library)
+    _imported.packages.update(map(package_of, sys.modules.keys() - modules_before))
+    state.put_back()
+
+
+def _try_import(name: str) -> bool:
+    try:
+        importlib.import_module(name)
+    except ModuleNotFoundError as error:
+        return f"{name}.".startswith(f"{error.name}.")  # this worker lacks it, so none of it has run
+    except BaseException:  # noqa: BLE001 - a library that is half imported must not reach a job
+        return False
+    return True
+
+
+def begin_job(
+    libraries: list[str], conditions: Conditions, own_modules: Iterable[str], rules: Rules
+) -> dict[str, str]:
+    """Note a job whose import path is in place. Return the variables that imports have set on its behalf.
+
+    Raises
+    ------
+    OutdatedProcess
+        If the job might have imported the libraries differently.
+    """
+    global _imported, _of_job
+    _of_job = Plan(conditions, libraries, [])
+    imported, _imported = _imported, None
+    if imported is None:
+        return {}
+    if (conditions.changes(rules), conditions.folder) != (imported.changes, imported.folder):
+        raise OutdatedProcess("the process has imported libraries under other conditions")
+    if not imported.libraries.issubset(libraries):
+        raise OutdatedProcess("the process has imported other libraries than the notebook")
+    if any(stamp_of(entry) != version for entry, version in imported.installations.items()):
+        raise OutdatedProcess("packages have been installed since the process imported its libraries")
+    if _is_shadowed(imported, set(map(package_of, own_modules))):
+        raise OutdatedProcess("the job has its own version of a module that the process has imported")
+    return imported.set_by_imports
+
+
+def _is_shadowed(imported: _Imported, own_packages: Collection[str]) -> bool:
+    """Return whether the job would have imported a module of its own in place of one that is loaded."""
+    if not imported.packages.isdisjoint(own_packages):
+        return True
+    entries = [entry for entry in dict.fromkeys([*sys.path, imported.folder]) if entry not in imported.path]
+    specs = (PathFinder.find_spec(name, entries) for name in imported.packages)
+    return any(spec is not None and spec.has_location for spec in specs)
+
+
+def plan_after_job(names: Iterable[str]) -> bytes:
+    """Return the packed plan of the job that has ended, with the modules that it had to import itself."""
+    return _of_job._replace(modules=loaded_modules(names, [OURS, *_of_job.libraries])).packed()

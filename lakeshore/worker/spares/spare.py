@@ -18,7 +18,7 @@ from lakeshore.planes.place import machine_id
 from lakeshore.worker import os_process
 from lakeshore.worker.children import pipe
 from lakeshore.worker.options import Rules
-from lakeshore.worker.spares import imports, plan
+from lakeshore.worker.spares import plan
 
 
 def _do_common_work() -> None:
@@ -90,7 +90,7 @@ class Spare:
 
     def _import(self, library: str, modules: list[str], conditions: plan.Conditions, rules: Rules) -> None:
         with contextlib.nullcontext() if self._forks is None else self._forks.watching():
-            refused = imports.import_ahead(library, modules, conditions, rules)
+            refused = plan.import_ahead(library, modules, conditions, rules)
         if refused is not None:
             pipe.send(self._socket, ["refused", refused])
             os._exit(1)

@@ -25,7 +25,7 @@ from lakeshore.worker.spares.plan import OURS, Conditions, Plan, library_of
 
 KEPT_SECONDS: Final = 3600.0
 """How long a plan holds. After that, the worker gives the memory of the libraries back."""
-_OF_EVERY_CALL: Final = ("calls.job", "worker.reporting.stack_samples")
+_OF_EVERY_CALL: Final = ("calls.job", "worker.reporting.stack_probes")
 _NOTHING: Final = Plan(Conditions("", None, ""), [], [f"{OURS}.{name}" for name in _OF_EVERY_CALL])
 
 

@@ -14,7 +14,7 @@ from support.waiting import wait_until
 
 from lakeshore import Dispatch, SyncQueue, thunk
 from lakeshore.cli.app import run
-from lakeshore.cli.processes import Process
+from lakeshore.cli.worker import Process
 from lakeshore.planes.default import set_default_plane
 
 

@@ -35,7 +35,7 @@ from lakeshore.errors import ClaimLost, ContentError
 from lakeshore.operations.doctor import examine
 from lakeshore.planes.content.folder import PIECE_BYTES, ContentFolder
 from lakeshore.planes.content.store import ContentStore, Use
-from lakeshore.planes.http.content import RemoteContent
+from lakeshore.planes.http.plane import RemoteContent
 from lakeshore.planes.store.content import StoredContent
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background

@@ -17,7 +17,7 @@ from lakeshore import Dispatch, DispatchError, PlaneUnavailable, SyncQueue, run_
 from lakeshore.cli.app import run
 from lakeshore.planes.content.store import Use, folder_name
 from lakeshore.planes.schedules import Schedule
-from lakeshore.planes.sqlite import admin, backup_content
+from lakeshore.planes.sqlite import admin
 from lakeshore.planes.sqlite.transfer import SqliteEndpoint
 from lakeshore.planes.store import content_health
 from lakeshore.wire.envelope import content_in
@@ -147,7 +147,7 @@ def test_a_backup_is_restored_over_a_folder_of_content(path, tmp_path, cli, how)
 
 @pytest.mark.parametrize("most_open", [0, 100])
 def test_a_prune_during_a_backup_takes_nothing_from_it(path, tmp_path, monkeypatch, most_open):
-    monkeypatch.setattr(backup_content, "_MOST_OPEN", most_open)
+    monkeypatch.setattr(admin, "_MOST_OPEN", most_open)
     (pruned, name), (kept, _) = submit(path, DATA + 1), submit(path)
 
     def progress(done, total):
@@ -165,17 +165,17 @@ def test_a_prune_during_a_backup_takes_nothing_from_it(path, tmp_path, monkeypat
 
 
 def test_a_backup_that_always_loses_content_is_not_made(path, tmp_path, monkeypatch):
-    monkeypatch.setattr(backup_content, "_MOST_OPEN", 0)
+    monkeypatch.setattr(admin, "_MOST_OPEN", 0)
     monkeypatch.setattr(admin, "_SNAPSHOTS", 2)
     jobs = [submit(path, DATA + n)[0] for n in range(2)]
     (tmp_path / "out").mkdir()
-    add_to = backup_content.BackupContent.add_to
+    add_to = admin.BackupContent.add_to
 
     def after_prune(*args):
         prune_job(path, jobs.pop(0))
         return add_to(*args)
 
-    monkeypatch.setattr(backup_content.BackupContent, "add_to", after_prune)
+    monkeypatch.setattr(admin.BackupContent, "add_to", after_prune)
     with Dispatch(path) as plane, pytest.raises(PlaneUnavailable, match="2 attempts"):
         admin.back_up(plane, tmp_path / "out" / "b.sqlite")
     assert not list((tmp_path / "out").iterdir())

@@ -16,7 +16,7 @@ from support.small_disk import SmallDisk, mounted
 from lakeshore import Dispatch, HttpDispatch, PlaneUnavailable, SyncQueue, run_worker, thunk
 from lakeshore.cli.app import run
 from lakeshore.errors import ContentError
-from lakeshore.planes.content import cache
+from lakeshore.planes.content import folder as cache
 from lakeshore.planes.content.folder import ContentFolder
 from lakeshore.planes.sqlite.admin import back_up
 from lakeshore.server import Options, create_app

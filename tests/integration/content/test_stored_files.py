@@ -17,7 +17,7 @@ from lakeshore.planes.files import JOBS, job_key
 from lakeshore.planes.postgres import PostgresDispatch
 from lakeshore.planes.sqlite.admin import back_up
 from lakeshore.server import Options, create_app
-from lakeshore.server.file_notes import FileNotes
+from lakeshore.server.file_backups import FileNotes
 from lakeshore.server.files import FileRoutes
 from lakeshore.server.run import background
 

@@ -96,9 +96,7 @@ def test_one_claim_passes_a_whole_sweep(q, monkeypatch):
     assert [q.claim().id, q.claim().id, q.claim()] == [sweep[0], other, None]
     checks, due_in = [], q.plane._due_in
     monkeypatch.setattr(q.plane, "_due_in", lambda queue: checks.append(queue) or due_in(queue))
-    monkeypatch.setattr(
-        "lakeshore.planes.store.name_limits.name_in", lambda _: pytest.fail("read a job again")
-    )
+    monkeypatch.setattr("lakeshore.planes.store.limits.name_in", lambda _: pytest.fail("read a job again"))
     assert q.plane.claim(q.name, "w", wait=0.2) is None
     assert len(checks) < 20, "the worker polls in a busy loop"
 

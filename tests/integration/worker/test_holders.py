@@ -18,7 +18,7 @@ from lakeshore.inventory import current_inventory
 from lakeshore.operations.holders import holders, release
 from lakeshore.planes.contract import ClaimSpec, Ending
 from lakeshore.planes.holders import Holder
-from lakeshore.planes.store import affinity
+from lakeshore.planes.store import choice
 from lakeshore.planes.store import holders as stored_holders
 from lakeshore.planes.workers import exists, traceable_id
 from lakeshore.server import Options, create_app
@@ -64,7 +64,7 @@ def submit_cell(q, call=None, *, process="a", holder=None, is_required=False, **
 def fleet(any_q, monkeypatch):
     """A queue whose worker "holder" keeps the process "a", and whose worker "other" keeps nothing."""
     monkeypatch.setattr(stored_holders, "NOTICED_SECONDS", 0.0)
-    for module, name in ((stored_holders, "SILENT"), (affinity, "FREE"), (affinity, "START")):
+    for module, name in ((stored_holders, "SILENT"), (choice, "FREE"), (choice, "START")):
         monkeypatch.setattr(module, f"{name}_SECONDS", 3600.0)
     for worker in ("holder", "other"):
         any_q.plane.describe_worker(worker, current_inventory())
@@ -131,7 +131,7 @@ def test_a_holder_leaves_other_jobs_while_a_worker_is_free(fleet):
 def test_a_holder_takes_a_job_that_the_free_worker_never_takes(fleet, monkeypatch):
     id = fleet.submit(thunk(int))
     assert claim(fleet, "holder") is None
-    monkeypatch.setattr(affinity, "FREE_SECONDS", 0.0)
+    monkeypatch.setattr(choice, "FREE_SECONDS", 0.0)
     assert claim(fleet, "holder") == id
 
 

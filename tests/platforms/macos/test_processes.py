@@ -8,7 +8,7 @@ import psutil
 import pytest
 from support import simulated_macos
 
-from lakeshore.kernel.saving import programs
+from lakeshore.kernel.saving import image
 
 SLEEP = [sys.executable, "-c", "import sys; sys.stdin.read()"]
 
@@ -66,11 +66,11 @@ def test_an_error_of_psutil_does_not_fail_a_save(program, monkeypatch, method):
         raise SystemError("returned a result with an exception set")
 
     monkeypatch.setattr(psutil.Process, method, fail)
-    programs.without_newest(programs.running())
+    image.without_newest(image.running_programs())
 
 
 def test_a_save_reads_no_variables_of_processes_that_are_older_than_the_kernel(program, monkeypatch):
     environ, read = psutil.Process.environ, []
     monkeypatch.setattr(psutil.Process, "environ", lambda self: read.append(self) or environ(self))
-    assert any(f"(process {program.pid})" in subject for subject in programs.running())
+    assert any(f"(process {program.pid})" in subject for subject in image.running_programs())
     assert min(each.create_time() for each in read) >= psutil.Process().create_time()

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from lakeshore.analysis.name_flow import free_names, required_names
-from lakeshore.notebook_jobs.statements import statements
+from lakeshore.notebook_jobs.parameters import statements
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 
 from lakeshore.cells.generators import GENERATORS
 from lakeshore.cells.resume.process.addresses import Address
-from lakeshore.cells.set_up.effects import Probe
+from lakeshore.cells.set_up.statements import Probe
 from lakeshore.cells.settings import environment, process_settings
 from lakeshore.tracking import accesses
 

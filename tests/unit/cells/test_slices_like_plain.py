@@ -9,9 +9,8 @@ from lakeshore.cells.bulks import slices
 from lakeshore.cells.parcel import unpack
 from lakeshore.cells.pickling import picklers
 from lakeshore.cells.pickling.table import Table
-from lakeshore.cells.resident.footprints import Surveyor
 from lakeshore.cells.resident.group_parcels import table_of
-from lakeshore.cells.resident.live_groups import LiveGroup, pack_group
+from lakeshore.cells.resident.live_groups import LiveGroup, Surveyor, pack_group
 
 SEEDS = range(3000 if LONG else 30)
 GROUP = {

@@ -10,7 +10,7 @@ import pytest
 from support import table_views
 from support.round_trips import Trip, carried, same_as_plain
 
-from lakeshore.cell_jobs.client.linked import linked_variables
+from lakeshore.cell_jobs.client.collector import linked_variables
 from lakeshore.cells import arrays
 from lakeshore.cells.ending import apply, pack_changes, variables_in
 from lakeshore.cells.parcel import Packer, unpack

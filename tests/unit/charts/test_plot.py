@@ -16,14 +16,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lakeshore.charts.axes import x_axis, y_axis
-from lakeshore.charts.controls import TAG, script
-from lakeshore.charts.lines import COLOURS, STYLES, Curve, stroke
+from lakeshore.charts.lines import COLOURS, STYLES, Curve, stroke, x_axis, y_axis
 from lakeshore.charts.picture import sparkline
-from lakeshore.charts.plot import grouped, metrics_html, plot_html
+from lakeshore.charts.plot import TAG, grouped, metrics_html, plot_html, script
 from lakeshore.metrics.names import Goal
-from lakeshore.metrics.numbers import Metric
-from lakeshore.metrics.thinning import Points
+from lakeshore.metrics.numbers import Metric, Points
 from lakeshore.notebook.panels.plot_script import PlotScript
 
 HOSTILE = "</text></svg>\"'><script>alert(1)</script>&\u202e\x00\ud800\uffff"

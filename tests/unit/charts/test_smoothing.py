@@ -13,8 +13,7 @@ import subprocess
 import pytest
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk
-from lakeshore.charts.controls import script
-from lakeshore.charts.plot import metrics_html
+from lakeshore.charts.plot import metrics_html, script
 from lakeshore.metrics.numbers import Metric
 from lakeshore.metrics.recorder import Recorder
 from lakeshore.operations.sweep import Sweep

@@ -11,7 +11,7 @@ import time
 import pytest
 
 from lakeshore.base.processes import identity
-from lakeshore.cli.processes import Process
+from lakeshore.cli.worker import Process
 
 STAND_IN = "import sys; print('up', flush=True); sys.stdin.read()"
 

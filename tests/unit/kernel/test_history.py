@@ -11,7 +11,7 @@ from lakeshore.errors import DispatchError
 from lakeshore.kernel.moving.endpoint import Endpoint
 from lakeshore.kernel.moving.transfer import Transfer
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.kernel.saving import history, kept
+from lakeshore.kernel.saving import history
 from lakeshore.kernel.saving.head import Save, heads
 from lakeshore.kernel.saving.index import Moment
 from lakeshore.kernel.saving.store import Store
@@ -79,7 +79,7 @@ def test_an_abandoned_save_and_the_older_save_of_a_stopped_kernel_give_way_to_a_
     own, stopped = (store_of(disk.path / name) for name in "ab")
     for cell in range(2):
         save(stopped, cell, 5)
-    kept.keep(stopped.folder, 1.0)
+    history.keep_copy(stopped.folder, 1.0)
     save(own, 0, 30)
     own.put(parcel_of(os.urandom(30 << 20)))
     monkeypatch.setattr(history, "_SPARE_BYTES", 100 << 20)

@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from lakeshore.kernel.client.placement import fill
+from lakeshore.kernel.client.commands import fill_notebook
 from lakeshore.kernel.client.transcript import runs_in, text_of
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.messages import Message
@@ -120,5 +120,5 @@ def test_an_edited_cell_does_not_get_the_output_of_its_old_code(journal):
         "nbformat_minor": 5,
         "cells": [{"cell_type": "code", "id": "old", "source": "new", "outputs": []}],
     }
-    fill(notebook, runs(journal))
+    fill_notebook(notebook, runs(journal))
     assert [(cell["source"], len(cell["outputs"])) for cell in notebook["cells"]] == [("new", 0), ("old", 1)]

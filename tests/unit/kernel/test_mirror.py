@@ -15,8 +15,8 @@ from support.unusual_names import UNUSUAL
 
 from lakeshore.kernel.files import pruning
 from lakeshore.kernel.files.channel import Channel
-from lakeshore.kernel.files.receiver import Receiver
 from lakeshore.kernel.files.sender import Sender
+from lakeshore.kernel.files.sync import Receiver
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.shipping import removed

@@ -3,7 +3,7 @@
 import pytest
 
 from lakeshore.kernel.cell_reference import FIELD, saved_cells
-from lakeshore.kernel.client.placement import fill
+from lakeshore.kernel.client.commands import fill_notebook
 from lakeshore.kernel.client.transcript import runs_in
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.senders import SHELL_PREFIX
@@ -33,7 +33,7 @@ class History:
 
     def export(self, cells):
         """Return the code and the execution count of each cell."""
-        fill({"nbformat_minor": 5, "cells": cells}, runs_in(self.messages))
+        fill_notebook({"nbformat_minor": 5, "cells": cells}, runs_in(self.messages))
         return " ".join(f"{cell['source']}{cell.get('execution_count', '')}" for cell in cells)
 
 

@@ -17,9 +17,9 @@ from lakeshore.cells.pickling import passes
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.kernel.options import KernelFolder
-from lakeshore.kernel.saving import kept
+from lakeshore.kernel.saving import history
 from lakeshore.kernel.saving.attempt import Attempt
-from lakeshore.kernel.saving.budget import Budget
+from lakeshore.kernel.saving.cell_session import Budget
 from lakeshore.kernel.saving.head import Save, heads, latest
 from lakeshore.kernel.saving.packing import Crashes, WholePacker, WholeTable
 from lakeshore.kernel.saving.secrets import Secrets
@@ -208,7 +208,7 @@ def test_a_kept_save_outlives_later_saves_on_a_disk_without_hard_links(store, mo
 
     save(store, weights=np.arange(100_000))
     monkeypatch.setattr(os, "link", refuse)
-    kept.keep(store.folder, saved_at=1000.0)
+    history.keep_copy(store.folder, saved_at=1000.0)
     for cell in range(2, 6):
         save(store, cell, other=cell)
     copy = Store(KernelFolder(store.folder.parent).kept(1000))

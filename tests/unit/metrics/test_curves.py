@@ -10,10 +10,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lakeshore import wire
-from lakeshore.metrics.numbers import EXACT_POINTS, MAX_KEYS, MAX_POINTS, Progress, add_numbers
+from lakeshore.metrics.numbers import (
+    EXACT_POINTS,
+    MAX_KEYS,
+    MAX_POINTS,
+    Points,
+    Progress,
+    add_numbers,
+    thinned,
+)
 from lakeshore.metrics.recorder import Recorder
 from lakeshore.metrics.reports import Reported
-from lakeshore.metrics.thinning import Points, thinned
 from lakeshore.metrics.usage import Usage
 from lakeshore.planes.base import FRAME_BYTES
 

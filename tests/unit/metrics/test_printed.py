@@ -6,12 +6,10 @@ import msgpack
 import pytest
 
 from lakeshore import Dispatch, SyncQueue, run_worker, thunk
-from lakeshore.metrics.hints import HINTS, UNNAMED, UNRELATED
 from lakeshore.metrics.names import Goal, goal, quantity
-from lakeshore.metrics.numbers import add_numbers
+from lakeshore.metrics.numbers import Points, add_numbers, thinned
 from lakeshore.metrics.recorder import Recorder
-from lakeshore.metrics.reports import Reported
-from lakeshore.metrics.thinning import Points, thinned
+from lakeshore.metrics.reports import HINTS, UNNAMED, UNRELATED, Reported
 
 
 def read(lines):

@@ -16,7 +16,7 @@ from lakeshore.errors import UnknownInvocation
 from lakeshore.notebook.panels import job_displays
 from lakeshore.notebook.panels import reader as notebook_reader
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed, queue_state
-from lakeshore.notebook.render import tail
+from lakeshore.notebook.render import state
 from lakeshore.notebook.render.terminal import line_text
 from lakeshore.notebook.render.text import RECORD_ROWS
 from lakeshore.operations.status import PRESENT_SECONDS
@@ -337,9 +337,9 @@ def test_each_frame_is_decoded_once_and_only_the_newest_are_rendered(
     job.emit(*(f"line {n} " + "x" * 60 for n in range(2_000)))
     job.succeed()
     decode = create_autospec(wire.Assembler.feed, side_effect=wire.Assembler.feed)
-    render = Mock(wraps=tail.show)
+    render = Mock(wraps=state.show)
     monkeypatch.setattr(wire.Assembler, "feed", decode)
-    monkeypatch.setattr(tail, "show", render)
+    monkeypatch.setattr(state, "show", render)
     feed = JobFeed(plane, job.id)
     polls = 0
     while not feed.ended:

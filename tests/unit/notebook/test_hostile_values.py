@@ -19,8 +19,8 @@ from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.notebook.panels import job_displays
 from lakeshore.notebook.panels import job_feeds as notebook_feed
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
-from lakeshore.notebook.render.curves import PLOT_BYTES, record_plots
 from lakeshore.notebook.render.images import Figure
+from lakeshore.notebook.render.panel import PLOT_BYTES, record_plots
 from lakeshore.notebook.render.sanitise import MAX_DEPTH, MAX_HTML_BYTES, balanced, sanitise
 from lakeshore.notebook.render.values import bundle_figure, display_figure
 

@@ -9,7 +9,7 @@ from PIL import Image
 
 from lakeshore import Dispatch, SyncQueue, wire
 from lakeshore.cells.consent import give_consent
-from lakeshore.notebook.panels import image_series, job_displays
+from lakeshore.notebook.panels import job_displays
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
 from lakeshore.notebook.render.values import display_figure
 
@@ -93,7 +93,7 @@ def test_the_slider_reaches_every_image_although_few_are_kept(job, source):
         job.displays(*map(image, range(200)))
     else:
         job.yields(*({"epoch": n, "sample": picture(n)} for n in range(200)))
-    assert len(job.panel.series[0].sample) <= image_series.SAMPLE_IMAGES + 1
+    assert len(job.panel.series[0].sample) <= job_displays.SAMPLE_IMAGES + 1
     for n in range(200):
         shown = job.slide_to(0, n)
         assert f'width="{n + 1}"' in shown and f"{n + 1} of 200" in shown
@@ -112,7 +112,7 @@ def test_a_chosen_image_stays_until_the_slider_returns_to_the_end(job):
 
 
 def test_the_saved_images_are_limited_in_size(job, monkeypatch):
-    monkeypatch.setattr(image_series, "SAMPLE_BYTES", 4000)
+    monkeypatch.setattr(job_displays, "SAMPLE_BYTES", 4000)
     job.yields(*({"a": picture(n), "b": picture(n)} for n in range(50)))
     job.feed.end("ended")
     assert 4 <= job.feed.record().count("base64,iVBOR") <= 4000 // 150 + 2

@@ -7,8 +7,8 @@ from support.waiting import wait_until
 from unit.planes_http.real_server import RealServer
 
 from lakeshore import HttpDispatch, WaitTimeout
-from lakeshore.cell_jobs.client.job_reader import job_reader
-from lakeshore.cell_jobs.client.listings import Listings
+from lakeshore.cell_jobs.client.attach import Listings
+from lakeshore.cell_jobs.client.outputs import job_reader
 
 JOURNALS = ("a.log", "a.progress", "a.variables", "a")
 

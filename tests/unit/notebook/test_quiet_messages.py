@@ -12,7 +12,7 @@ from lakeshore import SyncQueue
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.ids import ids_from
 from lakeshore.notebook.panels.job_feeds import GroupFeed, JobFeed
-from lakeshore.notebook.render.fields import fields_table
+from lakeshore.notebook.render.panel import fields_table
 
 ID = "01KPZ4T9Q0V7M2D8R5XW3YHBNC"
 SUBMIT = "%%lakeshore submit gpu -q"

@@ -22,9 +22,8 @@ from lakeshore.metrics.numbers import MAX_POINTS, Metric, Progress
 from lakeshore.metrics.usage import Usage
 from lakeshore.notebook.render import panel as render
 from lakeshore.notebook.render import text as render_text
-from lakeshore.notebook.render.fields import LEFT, fields_table
 from lakeshore.notebook.render.images import Figure
-from lakeshore.notebook.render.panel import NO_BREAK, STATE_COLOURS, STYLE
+from lakeshore.notebook.render.panel import LEFT, NO_BREAK, STATE_COLOURS, STYLE, fields_table
 from lakeshore.notebook.render.queue import QueueState, queue_html, queue_text
 from lakeshore.notebook.render.state import PanelState
 from lakeshore.notebook.render.terminal import Terminal

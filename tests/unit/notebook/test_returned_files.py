@@ -9,10 +9,10 @@ import pytest
 from unit.planes_http.real_server import RealServer
 
 from lakeshore import DispatchError, HttpDispatch, PlaneUnavailable
-from lakeshore.agent.job_files import job_file_routes
 from lakeshore.agent.layout import Layout
+from lakeshore.agent.serve import job_file_routes
 from lakeshore.cell_jobs.fetch import bring_back
-from lakeshore.cell_jobs.returned import download, mentions
+from lakeshore.cell_jobs.returned import download, needs
 from lakeshore.cells.stored import Stored
 from lakeshore.planes.host_files import BATCH_BYTES, AgentFiles, Range
 from lakeshore.planes.http import client
@@ -166,6 +166,6 @@ def test_the_files_that_a_statement_names(statement, certain, likely, tmp_path, 
         "__name__": "__main__",
     }
     exec("def load(): return lib.load(cfg['weights'])", names)
-    texts = mentions.texts_of(compile(statement, "<cell>", "exec"), names)
-    found = mentions.files_named(texts, list(map(str, pending)))
+    texts = needs.texts_of(compile(statement, "<cell>", "exec"), names)
+    found = needs.files_named(texts, list(map(str, pending)))
     assert [" ".join(Path(path).name for path in paths) for paths in found] == [certain, likely]

@@ -1,7 +1,7 @@
 """The copy of a cell's outputs that a reopened page gets."""
 
-from lakeshore.cell_jobs.client import transcript
-from lakeshore.cell_jobs.client.transcript import Transcript
+from lakeshore.cell_jobs.client import status
+from lakeshore.cell_jobs.client.status import Transcript
 
 
 def shown(record):
@@ -20,7 +20,7 @@ def test_text_is_joined_and_bars_and_displays_keep_their_last_version():
 
 
 def test_the_oldest_outputs_are_dropped(monkeypatch):
-    monkeypatch.setattr(transcript, "MOST_BYTES", 1000)
+    monkeypatch.setattr(status, "MOST_BYTES", 1000)
     record = Transcript()
     for n in range(100):
         record.add({"stream": "stdout", "text": f"line {n}\n"})

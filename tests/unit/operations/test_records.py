@@ -9,7 +9,7 @@ import pytest
 
 from lakeshore import Dispatch, SyncQueue, settings
 from lakeshore.errors import LakeshoreError
-from lakeshore.operations import project_files, records, space
+from lakeshore.operations import records, space
 from lakeshore.operations.records import Recording, Usage
 
 
@@ -77,7 +77,7 @@ def test_named_files_are_recorded_wherever_they_are(project, plane):
 
 
 def test_data_does_not_crowd_out_sources(project, plane, monkeypatch):
-    monkeypatch.setattr(project_files, "MOST_ENTRIES", 500)
+    monkeypatch.setattr(records, "MOST_ENTRIES", 500)
     sources = [f"src/a/b/c/{n}/{m}.py" for n in range(10) for m in range(10)]
     write(project, *sources, *(f"data{n}/{m}.txt" for n in range(8) for m in range(20)))
     recorded = contents(take(plane)[1])

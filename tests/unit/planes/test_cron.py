@@ -80,6 +80,6 @@ def test_a_schedule_does_not_show_the_address_of_its_notices(q):
 
 def test_localtime_is_stored_as_the_zone_of_this_machine(tmp_path, monkeypatch):
     (tmp_path / "localtime").symlink_to(tmp_path / "zoneinfo" / "Asia" / "Tokyo")
-    monkeypatch.setattr("lakeshore.planes.cron._LOCAL_ZONE", str(tmp_path / "localtime"))
+    monkeypatch.setattr("lakeshore.planes.schedules._LOCAL_ZONE", str(tmp_path / "localtime"))
     q = SyncQueue("q", dispatch=Dispatch())
     assert q.schedule({}, "@daily", name="s", tz="localtime").tz == "Asia/Tokyo"

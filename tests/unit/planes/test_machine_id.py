@@ -11,7 +11,7 @@ from lakeshore import Dispatch, SyncQueue, thunk
 from lakeshore.base import same_files
 from lakeshore.base.processes import identity
 from lakeshore.planes import paths, place, workers
-from lakeshore.planes.sqlite import machines
+from lakeshore.planes.sqlite import one_machine
 from lakeshore.server.namespaces import SystemStore
 from lakeshore.wire.origin import Origin
 
@@ -20,7 +20,7 @@ from lakeshore.wire.origin import Origin
 def start(home, monkeypatch):
     """Return the id that a new process gets with some hardware and host name. All share their home."""
     uncached = place.machine_id.__wrapped__
-    for module in (place, paths, machines):
+    for module in (place, paths, one_machine):
         monkeypatch.setattr(module, "machine_id", uncached)
 
     def start(hardware, name):

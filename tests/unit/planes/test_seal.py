@@ -7,7 +7,7 @@ import time
 import pytest
 
 from lakeshore.planes.content import folder as folders
-from lakeshore.planes.content import seal
+from lakeshore.planes.content import folder as seal
 from lakeshore.planes.content.folder import ContentFolder, Mismatch
 from lakeshore.wire.content import name_of
 from lakeshore.wire.large import LARGE, Source

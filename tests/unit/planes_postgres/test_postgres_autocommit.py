@@ -15,14 +15,14 @@ from lakeshore import ClaimLost, Submission
 from lakeshore.planes.contract import ClaimSpec, Ending
 from lakeshore.planes.postgres import PostgresDispatch
 from lakeshore.planes.postgres.connection import Connection
-from lakeshore.planes.store import presence
+from lakeshore.planes.store import inventories
 
 LARGEST = 1.7976931348623157e308
 
 
 @pytest.fixture
 def dp(dsn, monkeypatch):
-    monkeypatch.setattr(presence, "PRESENCE_SECONDS", 600.0)  # writing the presence takes a transaction
+    monkeypatch.setattr(inventories, "PRESENCE_SECONDS", 600.0)  # writing the presence takes a transaction
     with PostgresDispatch(dsn, ns=uuid.uuid4().hex) as plane:
         yield plane
 

@@ -7,11 +7,11 @@ import pytest
 from lakeshore import ClaimLost
 from lakeshore.planes.contract import ClaimSpec
 from lakeshore.planes.postgres import PostgresDispatch
-from lakeshore.planes.store import presence
+from lakeshore.planes.store import inventories
 
 
 def test_an_earlier_claim_of_the_same_worker_completes_and_claims_nothing(dsn, monkeypatch):
-    monkeypatch.setattr(presence, "PRESENCE_SECONDS", 600.0)  # writing the presence takes a transaction
+    monkeypatch.setattr(inventories, "PRESENCE_SECONDS", 600.0)  # writing the presence takes a transaction
     with PostgresDispatch(dsn, ns=uuid.uuid4().hex) as plane:
         plane.submit("q", b"", id="job")
         stale = plane.claim("q", "w", lease=600)

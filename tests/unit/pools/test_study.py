@@ -94,7 +94,7 @@ def test_a_changed_global_runs_the_task_again(q: SyncQueue, value: str) -> None:
 def test_the_identity_is_the_same_in_each_process() -> None:
     values = ", ".join(GLOBALS).replace("@", "1")
     script = f"""{IMPORTS}
-from lakeshore.cell_jobs.reuse.study_identity import TaskIdentity
+from lakeshore.cell_jobs.reuse.studies import TaskIdentity
 for VALUE in [{values}]:
     print(TaskIdentity(lambda: VALUE, {{}}).digest)
 """
@@ -172,8 +172,7 @@ def test_the_source_of_an_editable_package_counts(tmp_path: Path) -> None:
     (tmp_path / "scores").mkdir()
     (tmp_path / "scores" / "__init__.py").write_text("def f():\n    from . import inner\n    return inner.N")
     script = (
-        "import scores, lakeshore.cell_jobs.reuse.study_identity as it; "
-        "print(it.TaskIdentity(scores.f, {}).digest)"
+        "import scores, lakeshore.cell_jobs.reuse.studies as it; print(it.TaskIdentity(scores.f, {}).digest)"
     )
     digests = []
     for value in (1, 2, 1):
@@ -261,7 +260,7 @@ def test_a_result_of_a_worker_without_the_programs_variable_is_not_reused(
 def test_the_state_and_the_loaded_version_of_an_editable_package_count(tmp_path: Path) -> None:
     lab = Editable(tmp_path)
     lab.write("__init__.py", "N = 1\ndef f():\n    return N\n")
-    script = """import importlib, lab, lakeshore.cell_jobs.reuse.study_identity as it
+    script = """import importlib, lab, lakeshore.cell_jobs.reuse.studies as it
 for step in "", "lab.N = 2", "lab.N = 1", "open(lab.__file__, 'a').write('N = 3')", "importlib.reload(lab)":
     exec(step)
     print(it.TaskIdentity(lab.f, {}).digest)"""

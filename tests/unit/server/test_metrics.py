@@ -18,7 +18,7 @@ from support.waiting import wait_until
 from lakeshore import Dispatch, PlaneUnavailable
 from lakeshore.planes.default import open_postgres
 from lakeshore.planes.health import MEANINGS
-from lakeshore.server import Options, cache, create_app, metrics, namespaces
+from lakeshore.server import Options, cache, create_app, middleware, namespaces
 from lakeshore.server.cache import QueryCache
 from lakeshore.server.namespaces import NamespaceStore
 from lakeshore.server.run import background
@@ -43,7 +43,7 @@ NO_UNITS = (
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     """Keep a slow machine from being mistaken for an unavailable store."""
-    monkeypatch.setattr(metrics, "PATIENCE", 60.0)
+    monkeypatch.setattr(middleware, "PATIENCE", 60.0)
 
 
 def scraped(url: str) -> dict[str, object]:
@@ -146,18 +146,18 @@ def test_the_guide_lists_exactly_the_existing_metrics(served, postgres):
 
 
 def test_queues_beyond_the_limit_are_summed(served, monkeypatch):
-    monkeypatch.setattr(metrics, "QUEUES", 3)
+    monkeypatch.setattr(middleware, "QUEUES", 3)
     for n in range(7):
         for m in range(n + 1):
             served.plane.submit(f"q{n}", b"e", id=f"j{n}-{m}")
     jobs = scraped(served.url)["lakeshore_jobs"]
     found = {sample.labels["queue"]: sample.value for sample in jobs.samples}
-    assert found == {"q6": 7, "q5": 6, "q4": 5, metrics.OTHERS: 1 + 2 + 3 + 4}
+    assert found == {"q6": 7, "q5": 6, "q4": 5, middleware.OTHERS: 1 + 2 + 3 + 4}
     assert value(scraped(served.url), "lakeshore_queues") == 7
 
 
 def test_an_admin_of_one_namespace_sees_no_other(guarded, monkeypatch):
-    monkeypatch.setattr(metrics, "QUEUES", 1)
+    monkeypatch.setattr(middleware, "QUEUES", 1)
     for ns, n in (("a", 3), ("b", 1)):
         producer = guarded.token("producer", ns)
         for k in range(n):
@@ -173,13 +173,13 @@ def test_an_admin_of_one_namespace_sees_no_other(guarded, monkeypatch):
     everywhere = checked(guarded.get("/metrics", token=guarded.token("admin")).text)
     assert {sample.labels["namespace"] for sample in everywhere["lakeshore_jobs"].samples} == {
         "a",
-        metrics.OTHERS,
+        middleware.OTHERS,
     }
     assert value(everywhere, "lakeshore_queues") == 2
 
 
 def test_hostile_names_of_queues_are_escaped(served):
-    names = ['a"b', "back\\slash", "{x} 1", "naïve 用户 🌊", metrics.OTHERS]
+    names = ['a"b', "back\\slash", "{x} 1", "naïve 用户 🌊", middleware.OTHERS]
     for n, name in enumerate(names):
         served.plane.submit(name, b"e", id=f"j{n}")
     jobs = scraped(served.url)["lakeshore_jobs"]
@@ -215,7 +215,7 @@ def test_server_metrics_are_reported_during_a_store_outage(served, monkeypatch):
 
 def test_a_hanging_store_does_not_block_a_scrape(served, monkeypatch):
     go_on = threading.Event()
-    monkeypatch.setattr(metrics, "PATIENCE", 0.01)
+    monkeypatch.setattr(middleware, "PATIENCE", 0.01)
     monkeypatch.setattr(NamespaceStore, "queues", lambda this: go_on.wait(600) and {})
     try:
         assert value(scraped(served.url), "lakeshore_store_up") == 0

@@ -8,7 +8,7 @@ import pytest
 from unit.shipping.test_merged_rows import Stopped, stopping_before
 from unit.shipping.test_own_folders import Sweep
 
-from lakeshore.outputs.appends import Appends
+from lakeshore.outputs.ending import Appends
 from lakeshore.outputs.layout import Ledger
 from lakeshore.outputs.records import Author
 from lakeshore.outputs.writing import Writer, before_reading

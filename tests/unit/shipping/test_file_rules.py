@@ -11,8 +11,8 @@ from unit.kernel.test_mirror import Kernel, contents, write
 from unit.planes_http.real_server import RealServer
 
 from lakeshore import HttpDispatch
-from lakeshore.agent.job_files import job_file_routes
 from lakeshore.agent.layout import Layout
+from lakeshore.agent.serve import job_file_routes
 from lakeshore.cell_jobs import fetch
 from lakeshore.cell_jobs.returned.delivery import JobFiles
 from lakeshore.cells.stored import Stored

@@ -151,7 +151,7 @@ def test_why_names_the_worker_that_leaves_a_newer_job(q):
 
 def test_why_advises_stopping_a_worker_that_keeps_a_job_from_a_newer_one(q, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("lakeshore.planes.store.presence.__version__", "0.6.0")
+        patch.setattr("lakeshore.planes.store.inventories.__version__", "0.6.0")
         q.plane.announce_worker("q", "old")
     q.plane.announce_worker("q", "new")
     q.submit(envelope=of_version(WIRE_VERSION, "own"), id="own")
@@ -166,7 +166,7 @@ def test_a_job_is_not_left_for_an_older_worker_that_has_its_packages(q, monkeypa
     q.plane.describe_worker("old", replace(inventory, packages={"rare": "1.0"}))
     q.plane.describe_worker("new", inventory)
     with monkeypatch.context() as patch:
-        patch.setattr("lakeshore.planes.store.presence.__version__", "0.6.0")
+        patch.setattr("lakeshore.planes.store.inventories.__version__", "0.6.0")
         q.plane.announce_worker("q", "old")
     for id, version in (("plain", 1), ("own", WIRE_VERSION)):
         q.submit(envelope=of_version(version, id, uses=[["rare", "rare", "1.0", True]]), id=id)

@@ -21,7 +21,7 @@ from lakeshore.cli.app import run as cli
 from lakeshore.errors import DispatchError
 from lakeshore.keys import KeyNotFound
 from lakeshore.operations.left_files import FilePruning
-from lakeshore.outputs import cluster
+from lakeshore.outputs import location
 from lakeshore.outputs.records import Author
 from lakeshore.outputs.writing import Writer
 from lakeshore.planes.store_names import store_of
@@ -437,7 +437,7 @@ def test_a_retry_that_has_saved_a_path_waits_for_it(lab):
 
 
 def test_the_job_of_another_slurm_node_holds_its_key_until_its_allocation_ends(lab, monkeypatch):
-    cluster.prepare(lab.root)
+    location.prepare(lab.root)
     monkeypatch.setattr(settings, "allocation", lambda: "1")
     first = lab.job().write("1")
     for alive in lab.root.glob(".lakeshore-outputs/attempts/*/alive-*"):
@@ -446,7 +446,7 @@ def test_the_job_of_another_slurm_node_holds_its_key_until_its_allocation_ends(l
     monkeypatch.setattr(settings, "allocation", lambda: "2")
     second = lab.job().write("2").end()
     assert content(lab.root / "model") == "1"
-    cluster.forget_ended_writers(lab.root, ["2"])
+    location.forget_ended_writers(lab.root, ["2"])
     assert content(run.read("model")) == "2"
     assert [first.fail().fetch(), second.fetch()] == ["1", "2"]
 

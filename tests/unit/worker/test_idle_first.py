@@ -12,9 +12,8 @@ from lakeshore.base.gpus.devices import Gpu
 from lakeshore.base.gpus.pool import Pool
 from lakeshore.ids import new_id
 from lakeshore.worker.children.keeper import Keeper
-from lakeshore.worker.exclusive import idle_first
-from lakeshore.worker.exclusive.locks import Locks
-from lakeshore.worker.exclusive.status import Status
+from lakeshore.worker.exclusive import runner
+from lakeshore.worker.exclusive.status import Locks, Status
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
@@ -27,8 +26,8 @@ class Slot:
         self.plane, self._now = plane, 0.0
         self.status = Status(plane, "gpu", "used", Pool(new_id(), (used, self.idle), (used,)))
         self.status.gauge.used, self.status.gauge.idle = {used.id}, {self.idle.id}
-        self.rule = idle_first.IdleFirst(self.status, Keeper(plane, "gpu", "used", is_automatic=False))
-        monkeypatch.setattr(idle_first, "time", SimpleNamespace(monotonic=lambda: self._now, time=time.time))
+        self.rule = runner.IdleFirst(self.status, Keeper(plane, "gpu", "used", is_automatic=False))
+        monkeypatch.setattr(runner, "time", SimpleNamespace(monotonic=lambda: self._now, time=time.time))
 
     def submit(self):
         return self.plane.submit("gpu", b"", id=new_id())

@@ -8,13 +8,12 @@ import socket
 import pytest
 
 from lakeshore import thunk, udf
-from lakeshore.cells.twister import follows_from_seed
+from lakeshore.cells.generators import follows_from_seed
 from lakeshore.functions.options import Options
 from lakeshore.worker.cores import thread_limits, usable_cores
 from lakeshore.worker.outcome import Done, Failed, Stopped
-from lakeshore.worker.ranks import environment, verdict
-from lakeshore.worker.ranks.conversation import Rank
-from lakeshore.worker.ranks.log import MergedLog
+from lakeshore.worker.ranks import environment, group
+from lakeshore.worker.ranks.group import MergedLog, Rank
 
 RESET = Failed("RuntimeError", "[pair.cc:537] Read error [127.0.0.1]:12703: Connection reset by peer.")
 BUG = Failed("KeyError", "'x'")
@@ -55,18 +54,18 @@ def ranks_with(*ends):
     ],
 )
 def test_the_cause_is_the_first_error_that_is_not_a_lost_connection(ends, message):
-    assert verdict.cause_of(ranks_with(*ends)).message == message
+    assert group.cause_of(ranks_with(*ends)).message == message
 
 
 def test_a_lost_connection_waits_longer_for_its_cause_than_another_error():
     running = (None, None)
-    assert not verdict.is_over(ranks_with(running, running), 1e9)
-    assert verdict.is_over(ranks_with((BUG, 1.0), running), 2.0)
-    assert not verdict.is_over(ranks_with((RESET, 1.0), running), 2.0)
-    assert not verdict.is_over(ranks_with((BUG, 1.0), (None, 0.9), running), 2.0)
-    assert verdict.is_over(ranks_with((RESET, 1.0), running), 12.0)
+    assert not group.is_over(ranks_with(running, running), 1e9)
+    assert group.is_over(ranks_with((BUG, 1.0), running), 2.0)
+    assert not group.is_over(ranks_with((RESET, 1.0), running), 2.0)
+    assert not group.is_over(ranks_with((BUG, 1.0), (None, 0.9), running), 2.0)
+    assert group.is_over(ranks_with((RESET, 1.0), running), 12.0)
     saved = ranks_with((Stopped("saved"), None), (RESET, 1.0), running)
-    assert (verdict.is_over(saved, 1.0), verdict.cause_of(saved)) == (True, Stopped("saved"))
+    assert (group.is_over(saved, 1.0), group.cause_of(saved)) == (True, Stopped("saved"))
 
 
 class Text:

@@ -16,7 +16,7 @@ from lakeshore.cells.resume.position import StoredFrame
 from lakeshore.wire.parcel_records import Kind
 
 _OURS: Final = ("_lakeshore_", "__lakeshore_")
-"""The prefixes of the variables with which `lakeshore.cells.resume.calls.session` runs the call."""
+"""The prefixes of the variables with which `lakeshore.cells.resume.calls.running` runs the call."""
 _GENERATOR: Final = "_lakeshore_result"
 
 

@@ -8,14 +8,12 @@ The way to the entry runs twice, so it must be harmless and end as it did before
 that it is not, the user's code gets no save points. If only the next attempt can tell, the cell starts again.
 
 ===============  ====================================================================================
-`calls`          `Entries`, which `flow` asks about each call. `budget` limits its cost.
-`first_call`     The steps of a call, and `repeated_call` those of the next attempt. `records` is stored.
-`wrapped`        Which of the user's functions a callable may start. Integrations add to `features`.
-`prologues`      Takes over the first call of each such function.
+`calls`          `Entries`, which `flow` asks about each call, and the steps of the next attempt.
+`first_call`     The steps of a call, and the limit of their cost. `records` is stored.
+                 It takes over the user's functions that a callable may start. See also `features`.
 `runners`        The same for the code that ``%run`` and `runpy` execute.
-`set_up`         Records the statements with which such a script sets libraries up.
 `passage`        What the library has done on its way to the entry, and whether it can do that again.
-`library_state`  What the user's code must not change in that library meanwhile.
+                 It also knows what the user's code must not change in that library meanwhile.
 `contents`       Reads and replaces the contents of the objects that the library holds.
 `process_state`  Returns the process to the start of the call, and afterwards to the snapshot.
 ===============  ====================================================================================

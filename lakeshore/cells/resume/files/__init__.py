@@ -9,9 +9,9 @@ should find the files as they were at the snapshot.
 3. What the lost part created is never deleted or hidden, because people keep markers in files. `remains`
    lets the cell create it again, and reacts if the cell uses it, or a file that could not be restored.
 
-An attempt without a snapshot is lost as a whole. In a job, `first_log` records its changes, and `restart`
-undoes them. Whatever is undone goes to `set_aside`, and `recent` finds the changes that have no record.
+An attempt without a snapshot is lost as a whole. In a job, `restart` records its changes, and undoes them.
+Whatever is undone goes to `set_aside`.
 
-`contents` connects these. `handles` and `log_handlers` rebuild the objects that have a file open, and
-`records` carries over what is known about the job's inputs and outputs.
+`contents` connects these, and finds the changes that have no record. `handles` rebuilds the objects that have
+a file open, and `records` carries over what is known about the job's inputs and outputs.
 """

@@ -1,47 +1,67 @@
-"""`FileContents`: give a resumed cell its files as they were at the snapshot."""
+"""`FileContents`: give a resumed cell its files as they were at the snapshot.
+
+Find the files that a lost attempt may have changed, including those of C code and other programs.
+
+Only their times are compared, after the crash. This costs a healthy cell nothing, but it also finds the
+changes of other processes. It is therefore a reason to stop or to warn, and never one to undo anything.
+
+`LogHandlers`: carry over the handlers of `logging` that write to files, or whose classes are the user's.
+
+The settings of a cell describe only a plain `logging.FileHandler`, and create a new one. A rotating handler
+would be lost, and a variable would no longer be the handler of its logger.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import functools
 import json
+import logging
 import os
+import re
 import shutil
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, NotRequired, TypedDict
 
+from lakeshore.analysis import bytecode
+from lakeshore.analysis.modules import is_users_definition
 from lakeshore.base import posix
 from lakeshore.base.patching import Patches, Wrapper
+from lakeshore.cells.inferred_inputs import infer_inputs
 from lakeshore.cells.opened.written import versions_at
 from lakeshore.cells.pickling import passes
+from lakeshore.cells.request import Cell
 from lakeshore.cells.resume.aspects import Aspect, Rebuild, Session
-from lakeshore.cells.resume.commits import modified_ns
-from lakeshore.cells.resume.databases import open_databases
-from lakeshore.cells.resume.files import backups, paths
+from lakeshore.cells.resume.databases import modified_ns, open_databases
+from lakeshore.cells.resume.files import paths, set_aside
 from lakeshore.cells.resume.files.events import Observer
-from lakeshore.cells.resume.files.first_log import FirstLog, LostAttempt
-from lakeshore.cells.resume.files.log_handlers import file_handlers
 from lakeshore.cells.resume.files.memory_maps import MemoryMaps
-from lakeshore.cells.resume.files.recent import changed_since, may_write_database
 from lakeshore.cells.resume.files.remains import Remains, StoredRemains
-from lakeshore.cells.resume.files.restart import Restart
-from lakeshore.cells.resume.files.rollback import Output, Rollback
-from lakeshore.cells.resume.files.samples import sample_of
+from lakeshore.cells.resume.files.restart import FirstLog, LostAttempt, Restart
+from lakeshore.cells.resume.files.rollback import Output, Rollback, sample_of
 from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.files.undo_log import Change, UndoLog
 from lakeshore.cells.resume.obstacles import CannotResume
 from lakeshore.cells.resume.process.user_code import UserCode
+from lakeshore.cells.settings import loggers
 from lakeshore.context import run
 from lakeshore.shipping import traces
 from lakeshore.tracking import accesses, native, stamps
+from lakeshore.tracking.places import Listing, walk
 from lakeshore.worker.os_process import process_token
 
 _FIRST_LOG: Final = "first log of files"
 _USES: Final = ("read", "look", "database")
 _MOST_SYNCED: Final = 100
 """The number of files for which a snapshot waits until they are on the disk."""
+_WRITING_CALLS: Final = frozenset({"commit", "to_sql", "write_database", "insert_one", "insert_many"})
+_WRITING_SQL: Final = re.compile(r"(?i)\s*(insert\s+(\w+\s+){0,2}into|update\s+\S+\s+set|delete\s+from)\s")
+_SEARCH_SECONDS: Final = 10.0
+_WITHOUT_DATA: Final = (".py", "-shm")
+"""Users edit their modules while a cell runs, and merely reading a database changes its shared memory."""
+_Handlers = dict[str, list[logging.FileHandler]]
 
 
 class _Facts(TypedDict):
@@ -99,7 +119,7 @@ class FileContents(Aspect):
 
     @property
     def _backups(self) -> Path:
-        return backups.folder_of(self.session.job or "unnamed")
+        return set_aside.backup_folder_of(self.session.job or "unnamed")
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -137,7 +157,7 @@ class FileContents(Aspect):
         self._observer.log = log
 
     def _announce(self, folder: Path) -> None:
-        backups.discard_abandoned(self._backups)
+        set_aside.discard_abandoned(self._backups)
         self.session.sink.remember({_FIRST_LOG: os.fsencode(folder), "started_ns": self._started_ns})
 
     def _undo_lost_attempts(self) -> None:
@@ -256,7 +276,7 @@ class FileContents(Aspect):
         remember = functools.partial(self._remember_change, self._tag)
         with self._observer.lock, accesses.unobserved():
             if self._n_tags <= 1:
-                backups.discard_abandoned(self._backups)
+                set_aside.discard_abandoned(self._backups)
             shutil.rmtree(self._backups, ignore_errors=True)
             # The backups of an attempt that has lost its claim must not mix with those of the next.
             folder = self._backups / f"{self._attempt}-{self._tag}"
@@ -348,3 +368,95 @@ class _MakeFolder(Wrapper):
     def __call__(self, path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
         if not self._observer.has_made_folder(path, dir_fd):
             self.__wrapped__(path, mode, dir_fd=dir_fd)
+
+
+@accesses.unobserved()
+def changed_since(since: float, cell: Cell, namespace: dict[str, Any]) -> set[str]:
+    """Search the project, the open files, and the places that the cell and the variables name.
+
+    The result includes the directories that could not be searched in time.
+    """
+    inferred = infer_inputs(cell, namespace)
+    places = inferred.places
+    named = places.files | accesses.named_in(inferred.texts)
+    for descriptor in stamps.open_files().values():
+        with contextlib.suppress(OSError):  # it is not a file
+            named.add(paths.path_of(descriptor))
+    with_logs = (path + suffix for path in named for suffix in ("", "-wal", ".wal"))
+    changed = {path for path in with_logs if _has_new_data(path, since)}
+
+    def visit(folder: str, listing: Listing) -> None:
+        files = (f"{folder}{os.sep}{name}" for name in listing.files)
+        changed.update(path for path in files if _has_new_data(path, since))
+
+    skipped = walk([places.project, *sorted(places.folders)], places, visit, seconds=_SEARCH_SECONDS)
+    found = filter(places.includes, changed.union(skipped))
+    return {paths.target_of(path.removesuffix("-wal").removesuffix(".wal")) for path in found}
+
+
+def may_write_database(code: UserCode) -> bool:
+    """Return whether code has a call or an SQL statement that changes a database, which may have no file."""
+    texts = (text for each in code.codes for text in bytecode.string_literals(each.code))
+    return bool(code.identifiers & _WRITING_CALLS) or any(map(_WRITING_SQL.match, texts))
+
+
+def _has_new_data(path: str, since: float) -> bool:
+    try:
+        found = os.stat(path)  # noqa: PTH116 - a data set may have millions of files
+    except OSError:
+        return False
+    # A file that was sent from another machine has the modification time of that machine's clock.
+    is_new = min(found.st_mtime_ns, found.st_ctime_ns) > since * 1e9 - paths.CLOCK_NS
+    return is_new and found.st_size > 0 and not path.endswith(_WITHOUT_DATA)
+
+
+class LogHandlers(Aspect):
+    """Those handlers of each logger. They are pickled with their open files."""
+
+    def objects(self) -> dict[str, list[logging.Handler]]:
+        """Return the handlers by the name of their logger."""
+        return _carried()
+
+    def restore(self, objects: dict[str, list[logging.Handler]]) -> None:
+        """Replace the handlers that the notebook's settings have created."""
+        for name, handlers in _carried().items():
+            for handler in handlers:
+                logging.getLogger(name).removeHandler(handler)
+        for name, handlers in objects.items():
+            for handler in handlers:
+                logging.getLogger(name).addHandler(handler)
+
+
+def _carried() -> dict[str, list[logging.Handler]]:
+    of_files = file_handlers()
+    found: dict[str, list[logging.Handler]] = {}
+    for name, logger in loggers.by_name().items():
+        others = (each for each in logger.handlers if not isinstance(each, logging.FileHandler))
+        handlers = [*of_files.get(name, ()), *(each for each in others if is_users_definition(type(each)))]
+        if handlers:
+            found[name] = handlers
+    return found
+
+
+def file_handlers() -> _Handlers:
+    """Return the user's handlers that write to files, by the name of their logger."""
+    found = {}
+    for name, logger in loggers.by_name().items():
+        of_files = [each for each in logger.handlers if isinstance(each, logging.FileHandler)]
+        handlers = list(filter(_is_carried, of_files))
+        if handlers:
+            found[name] = handlers
+    return found
+
+
+def _is_carried(handler: logging.FileHandler) -> bool:
+    """Return whether a handler is not a library's own, and has not lost its file."""
+    kind = type(handler)
+    if kind.__module__ not in ("logging", "logging.handlers") and not is_users_definition(kind):
+        return False
+    if handler.stream is None:
+        return True
+    try:
+        return os.path.samestat(os.fstat(handler.stream.fileno()), Path(handler.baseFilename).stat())
+    except (OSError, ValueError):
+        return False

@@ -10,9 +10,11 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from blake3 import blake3
+
+from lakeshore.base import posix
 from lakeshore.cells.resume.files.paths import Version, shown, version_of
 from lakeshore.cells.resume.files.remains import Remains
-from lakeshore.cells.resume.files.samples import sample_of
 from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.files.undo_log import (
     ANY_SIZE,
@@ -27,6 +29,7 @@ from lakeshore.cells.resume.obstacles import CannotResume
 
 _LINE_BYTES: Final = 4096
 _SCRATCH: Final = ("/tmp", "/var/tmp", "/dev/shm")  # noqa: S108 - nothing is created there
+_END_BYTES: Final = 64 * 1024
 
 
 class Output(NamedTuple):
@@ -230,3 +233,15 @@ def put_back(change: Change, aside: SetAside) -> None:
 def _is_own_file(path: Path) -> bool:
     """Return whether a file can be overwritten. After a rename, its data may be the backup of another."""
     return path.is_file() and not path.is_symlink() and path.stat().st_nlink == 1 and os.access(path, os.W_OK)
+
+
+def sample_of(path: str, size_bytes: int) -> str | None:
+    """Return a digest of both ends of a file's first `size_bytes`, or None if the file cannot be read."""
+    n_bytes = min(size_bytes, _END_BYTES)
+    try:
+        with posix.opened(path, os.O_RDONLY | os.O_NONBLOCK) as descriptor:
+            start = os.pread(descriptor, n_bytes, 0)
+            end = os.pread(descriptor, n_bytes, size_bytes - n_bytes)
+    except OSError:
+        return None
+    return blake3(start + end).hexdigest(16)

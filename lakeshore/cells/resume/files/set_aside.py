@@ -1,7 +1,8 @@
-"""`SetAside`: keep what an undo removes. The cell may never produce it again."""
+"""Where a job keeps the files that it has replaced, and what an undo removes."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import time
@@ -9,11 +10,16 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Final
 
+from lakeshore import settings
 from lakeshore.cells.resume.aspects import Session
-from lakeshore.cells.resume.files import backups, paths
+from lakeshore.cells.resume.files import paths
+from lakeshore.context import run
+from lakeshore.shipping.cluster_sharing import STATE
 
 NOTE: Final = "what the interrupted attempt had written to"
 """The start of each note."""
+_ABANDONED_SECONDS: Final = 7 * 24 * 3600
+"""The age at which the backups of a job that was cancelled or killed for good are deleted."""
 
 
 class SetAside(AbstractContextManager["SetAside"]):
@@ -25,7 +31,7 @@ class SetAside(AbstractContextManager["SetAside"]):
     def __init__(self, session: Session) -> None:
         self._session = session
         name = f"{time.strftime('%Y-%m-%d-%H%M%S')}-{time.time_ns() % 10**9}"
-        self._folder = backups.root() / "set-aside" / name
+        self._folder = backup_root() / "set-aside" / name
         self._places: dict[str, Path] = {}
 
     def __exit__(self, *exc_info: object) -> None:
@@ -58,3 +64,29 @@ class SetAside(AbstractContextManager["SetAside"]):
     def remove(self, path: str) -> None:
         """Remove a file, a link or a directory."""
         shutil.move(path, self.place_for(path))
+
+
+def backup_root() -> Path:
+    """Return the place for copies of the user's files. It is not in the project, where a cell may list it."""
+    if settings.allocation() is None:
+        return settings.read().home
+    return run.root / STATE  # the next attempt may run on another node
+
+
+def backup_folder_of(job: str) -> Path:
+    """Return the directory of the running job."""
+    return backup_root() / "backups" / job
+
+
+def discard(job: str) -> None:
+    """Delete the backups of the running job."""
+    if job:
+        shutil.rmtree(backup_folder_of(job), ignore_errors=True)
+
+
+def discard_abandoned(own: Path) -> None:
+    """Delete the old backups of other jobs, which are beside the directory of this one."""
+    with contextlib.suppress(OSError):  # there are none, or another job is deleting them
+        for folder in own.parent.iterdir():
+            if time.time() - folder.stat().st_mtime > _ABANDONED_SECONDS:
+                shutil.rmtree(folder, ignore_errors=True)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from lakeshore.analysis import suspended, suspended_trial
 from lakeshore.base.integrations import libraries
-from lakeshore.cells.resume import contexts
+from lakeshore.cells.resume import flow
 from lakeshore.cells.resume.aspects import Rebuild
 from lakeshore.cells.resume.features import SUPPORT
 from lakeshore.cells.resume.iterators import counted
@@ -41,7 +41,7 @@ def reduce_generator(generator: Any, namespace: dict[str, Any]) -> Rebuild:
     except suspended.Unreadable as error:
         raise Obstacle(f"{subject} cannot be saved, since {error}. Put its items in a `list(...)`") from None
     for manager in _managers(frame.stack):
-        contexts.check(manager, f"line {generator.gi_frame.f_lineno} of {subject}")
+        flow.check(manager, f"line {generator.gi_frame.f_lineno} of {subject}")
     home = _home_of(frame.function, namespace)
     if module in _LISTS_DIRECTORIES:
         _drop_listings(frame.variables)

@@ -6,9 +6,8 @@ these from their slots. No item runs twice, so items may have any side effect th
 
 ================  =====================================================================================
 `expressions`     Rewrites an expression so that it keeps its operands and its loops in slots.
-`operands`        The order of evaluation, and the calls within an expression.
 `running`         What that code calls.
-`comprehensions`  The loop of a list, set or dict comprehension. `phases` builds its code.
+`comprehensions`  The loop of a list, set or dict comprehension. `expressions` builds its code.
 `consumers`       The loop of a function that reads an iterator, as in ``list(map(f, rows))``.
 `applied`         The loop of a library's method, as in ``df.apply(f)``.
 `base`            What all loops share, and what integrations provide.

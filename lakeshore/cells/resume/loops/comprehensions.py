@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from lakeshore.analysis import bytecode, function_copies
 from lakeshore.cells.resume.loops.base import Loop, Pulse
-from lakeshore.cells.resume.loops.phases import variables_of
+from lakeshore.cells.resume.loops.expressions import variables_of
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.started import Started, inside
 from lakeshore.functions.self_checks import counts_references

@@ -6,22 +6,74 @@ In outline, ``a() + sum(items)`` becomes::
     if GATE_0 else a() + sum(items)
 
 The same code serves a resumed statement, whose slots are filled already.
+
+Build the code of a comprehension that can be saved. In outline, ``[f(x) for x in xs]`` becomes::
+
+    LOOP.result([None for x in LOOP.items(0) if LOOP.add(f(x))], [f(x) for x in LOOP.rest()])
+
+The first phase has the save points, and ends early if the items turn out to be cheap. The last one then runs
+at the speed of the original. With several `for` clauses, a phase between them ends the outermost item.
+Each phase is a comprehension in the place of the original, so scopes, ``await`` and ``:=`` work as before.
 """
 
 from __future__ import annotations
 
 import ast
+import builtins
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final, NamedTuple
 
-from lakeshore.cells.resume.loops import phases
-from lakeshore.cells.resume.loops.operands import all_operands_of, operands_of, with_operands
-from lakeshore.cells.resume.nodes import LOOPS, OPEN, Slot, at, changed, held, is_held, method_call, named
+from lakeshore.analysis.function_copies import captured_in
+from lakeshore.analysis.scopes import bindings
+from lakeshore.cells.resume.places import (
+    ISLICE,
+    LOOPS,
+    MOST_DEPTH,
+    OPEN,
+    Slot,
+    at,
+    changed,
+    held,
+    is_held,
+    method_call,
+    named,
+)
 
 GATE: Final = "__lakeshore_gate_"
 """The beginning of the name of each expression's flag."""
 _READERS: Final = frozenset({"list", "tuple", "set", "dict", "frozendict", "sorted", "sum", "extend", "join"})
 """The names of the functions whose argument is examined even if it does not look like an iterator."""
+_FIELDS: Final[dict[type, tuple[str, ...]]] = {
+    ast.Attribute: ("value",),
+    ast.Await: ("value",),
+    ast.BinOp: ("left", "right"),
+    ast.Call: ("func", "args", "keywords"),
+    ast.FormattedValue: ("value",),
+    ast.JoinedStr: ("values",),
+    ast.List: ("elts",),
+    ast.Starred: ("value",),
+    ast.Subscript: ("value", "slice"),
+    ast.Tuple: ("elts",),
+    ast.UnaryOp: ("operand",),
+    ast.keyword: ("value",),
+}
+"""The nodes that always evaluate these fields, in this order."""
+_MORE_FIELDS: Final[dict[type, tuple[str, ...]]] = {
+    ast.NamedExpr: ("value",),
+    ast.Set: ("elts",),
+    ast.Yield: ("value",),
+}
+"""The same for nodes that are searched only for calls, since stored snapshots depend on the loops found."""
+_BUILTIN_NAMES: Final = frozenset(dir(builtins))
+_BUILTIN_METHODS: Final = frozenset({*dir(list), *dir(dict), *dir(set), *dir(str)})
+_ADDED_BUILTINS: Final = frozenset({"_", "display", "get_ipython"})
+"""A process may or may not have these, but all attempts must number the calls alike."""
+_MOST_CALLS: Final = 32
+_MOST_LEVELS: Final = 40
+"""The calls within a larger or deeper expression are left alone, since rewriting them is recursive."""
+KINDS: Final[dict[type, str]] = {ast.ListComp: "list", ast.SetComp: "set", ast.DictComp: "dict"}
+_EARLIER: Final = "__lakeshore_earlier__"
+_ITEMS: Final = "__lakeshore_items__"
 
 
 def _has_call(*nodes: ast.AST) -> bool:
@@ -29,7 +81,7 @@ def _has_call(*nodes: ast.AST) -> bool:
 
 
 def _is_comprehension(node: Any) -> bool:
-    return type(node) in phases.KINDS and _has_call(node) and phases.is_supported(node)
+    return type(node) in KINDS and _has_call(node) and is_supported(node)
 
 
 def _is_lazy(node: Any) -> bool:
@@ -239,15 +291,15 @@ class ExpressionRewriter:
 
     def _comprehension(self, node: Any) -> ast.expr:
         key = self._slot("loop")
-        iterator = phases.iterator_of(self._visit(node.generators[0].iter))
-        kind = phases.KINDS[type(node)]
-        names = "" if self._n_around else " ".join(phases.variables_of(node))
+        iterator = iterator_of(self._visit(node.generators[0].iter))
+        kind = KINDS[type(node)]
+        names = "" if self._n_around else " ".join(variables_of(node))
         new = self._on_loop("comprehension", key, next(self._keys), kind, names, iterator)
         loop = ast.IfExp(is_held(key), self._on_loop("continued", key), new)
         self._n_around += 1
-        addition = self.rewrite(at(node, phases.addition_of(node, key)))
+        addition = self.rewrite(at(node, addition_of(node, key)))
         self._n_around -= 1
-        result = method_call(loop, "result", *phases.phases_of(node, key, addition))
+        result = method_call(loop, "result", *phases_of(node, key, addition))
         return at(node, _loops("release", key, result))
 
     def _consumer(self, call: ast.Call) -> ast.expr:
@@ -264,3 +316,208 @@ class ExpressionRewriter:
         value = self._visit(items)
         new = self._on_loop("feed", key, next(self._keys), function, value)
         return at(items, ast.IfExp(is_held(key), method_call(self._on_loop("continued", key), "items"), new))
+
+
+def operands_of(node: Any) -> list[Any]:
+    """Return the parts that a node always evaluates, in their order, as far as they may contain loops."""
+    if isinstance(node, ast.Dict) and all(node.keys):
+        return all_operands_of(node)
+    if isinstance(node, ast.Compare):
+        return [node.left, node.comparators[0]]
+    return _values_of(node, _FIELDS)
+
+
+def all_operands_of(node: Any) -> list[Any]:
+    """Return the parts that a node always evaluates, in their order."""
+    if isinstance(node, ast.Dict):
+        return [each for pair in zip(node.keys, node.values, strict=True) for each in pair if each]
+    return operands_of(node) or _values_of(node, _MORE_FIELDS)
+
+
+def _values_of(node: Any, fields: dict[type, tuple[str, ...]]) -> list[Any]:
+    values = (getattr(node, name) for name in fields.get(type(node), ()))
+    return [each for value in values for each in (value if isinstance(value, list) else [value]) if each]
+
+
+def with_operands(node: Any, new: dict[Any, Any]) -> Any:
+    """Return a copy of a node in which some parts are replaced."""
+    fields = {}
+    for name, value in ast.iter_fields(node):
+        fields[name] = (
+            [new.get(each, each) for each in value] if type(value) is list else new.get(value, value)
+        )
+    return changed(node, **fields)
+
+
+def seems_builtin(function: ast.expr) -> bool:
+    """Return whether a callee is not worth examining. A wrong answer only costs its save points."""
+    if isinstance(function, ast.Attribute):
+        return function.attr in _BUILTIN_METHODS
+    return isinstance(function, ast.Name) and function.id in _BUILTIN_NAMES
+
+
+def calls_within(node: ast.expr | None, depth: int, but: ast.Call | None = None) -> list[ast.Call]:
+    """Return the calls that can be entered in an expression within `depth` loops, apart from one."""
+    calls: list[ast.Call] = []
+    waiting: list[tuple[Any, int, int]] = [(node, depth, 0)] if node is not None else []
+    while waiting:
+        each, loops, level = waiting.pop()
+        if level > _MOST_LEVELS or len(calls) > _MOST_CALLS:
+            return []
+        if each is not but and loops < MOST_DEPTH and _may_be_users(each):
+            calls.append(each)
+        waiting += [(part, loops + more, level + 1) for part, more in _parts_of(each)]
+    return calls
+
+
+def _may_be_users(node: Any) -> bool:
+    if not isinstance(node, ast.Call) or seems_builtin(node.func):
+        return False
+    return getattr(node.func, "id", None) not in _ADDED_BUILTINS
+
+
+def _parts_of(node: Any) -> Iterator[tuple[Any, int]]:
+    """Yield the parts that run in the node's own call, each with the number of loops that the node adds."""
+    if isinstance(node, ast.IfExp):
+        yield from ((part, 0) for part in (node.test, node.body, node.orelse))
+    elif isinstance(node, ast.BoolOp):
+        yield from ((part, 0) for part in node.values)
+    elif type(node) in KINDS and is_supported(node):
+        yield node.generators[0].iter, 0
+        elements = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
+        yield from ((part, 1) for part in elements if part is not None)
+    else:
+        yield from ((part, 0) for part in all_operands_of(node))
+
+
+def is_supported(node: Any) -> bool:
+    """Return whether a comprehension is synchronous, and its targets are only variables."""
+    if isinstance(node, ast.SetComp) and _unpacks(node):  # single items would give the set another order
+        return False
+    parts = (part for clause in node.generators for part in ast.walk(clause.target))
+    has_other_target = any(isinstance(part, (ast.Attribute, ast.Subscript)) for part in parts)
+    return not has_other_target and not any(clause.is_async for clause in node.generators)
+
+
+def _unpacks(node: Any) -> bool:
+    """Return whether a comprehension is ``[*items for ...]`` or ``{**mapping for ...}`` (PEP 798)."""
+    return node.value is None if isinstance(node, ast.DictComp) else isinstance(node.elt, ast.Starred)
+
+
+def variables_of(node: ast.AST) -> list[str]:
+    """Return the names that the `for` clauses within a node assign."""
+    targets = (each.target for each in ast.walk(node) if isinstance(each, ast.comprehension))
+    return [name for target in targets for name in bindings(target)]
+
+
+def _elements_of(node: Any) -> list[Any]:
+    """Return the expression of an item, or those of its key and its value. ``**mapping`` has no value."""
+    return [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
+
+
+def addition_of(node: Any, key: int) -> ast.expr:
+    """Return an expression that adds the next item to the comprehension in slot `key`."""
+    if not _unpacks(node):
+        return method_call(held(key), "add", *_elements_of(node))
+    is_dict = isinstance(node, ast.DictComp)
+    items = ast.Dict([None], [node.key]) if is_dict else ast.List([node.elt], ast.Load())
+    return method_call(held(key), "add_all", items)
+
+
+def iterator_of(iterable: ast.expr) -> ast.expr:
+    """Return an expression that calls ``__iter__`` exactly once."""
+    return ast.Call(named(ISLICE), [iterable, ast.Constant(None)], [])
+
+
+def phases_of(node: Any, key: int, addition: ast.expr) -> list[ast.expr]:
+    """Return the phases of the comprehension in slot `key`. `addition` adds an item in the first."""
+    phases = [_without_items(node, _saving_clauses(node, key), addition)]
+    if node.generators[1:]:
+        clauses = _interrupted_clauses(node, key)
+        if isinstance(node, ast.SetComp):
+            middle = ast.DictComp(node.elt, ast.Constant(None), clauses)
+        else:
+            middle = type(node)(*_elements_of(node), clauses)
+        phases.append(method_call(held(key), "extend", middle))
+    return [*phases, _last_phase(node, key)]
+
+
+def _is_repeating(key: int) -> ast.expr:
+    return ast.Attribute(held(key), "is_repeating", ast.Load())
+
+
+def _unless_repeating(key: int, conditions: list[ast.expr]) -> list[ast.expr]:
+    return [ast.BoolOp(ast.Or(), [_is_repeating(key), condition]) for condition in conditions]
+
+
+def _saving_clauses(node: Any, key: int) -> list[ast.comprehension]:
+    clauses = []
+    for depth, clause in enumerate(node.generators):
+        new = [ast.IfExp(_is_repeating(key), ast.Constant(None), iterator_of(clause.iter))] if depth else []
+        entering = method_call(held(key), "enter", depth, _read(clause.target))
+        conditions = [*_unless_repeating(key, clause.ifs), entering]
+        clauses.append(changed(clause, iter=method_call(held(key), "items", depth, *new), ifs=conditions))
+    if any(isinstance(each, (ast.Lambda, ast.GeneratorExp)) for each in ast.walk(node)):
+        captured = captured_in(list(filter(None, _elements_of(node))), node.generators)
+        own = [name for clause in node.generators for name in bindings(clause.target) if name in captured]
+        variables = ast.Tuple(list(map(named, own)), ast.Load())
+        closure = ast.Lambda(ast.arguments([], [], None, [], [], None, []), variables)
+        clauses[0].ifs.insert(0, method_call(held(key), "watch", closure))
+    return clauses
+
+
+def _read(target: Any) -> ast.expr:
+    """Return an expression whose value gives the variables of a target their present values again."""
+    if isinstance(target, ast.Name):
+        return named(target.id)
+    if isinstance(target, ast.Starred):
+        return ast.Starred(_read(target.value), ast.Load())
+    return ast.Tuple(list(map(_read, target.elts)), ast.Load())
+
+
+def _interrupted_clauses(node: Any, key: int) -> list[ast.comprehension]:
+    clauses = []
+    for depth, clause in enumerate(node.generators):
+        items = method_call(held(key), "interrupted", depth)
+        if depth:
+            items = ast.IfExp(_is_repeating(key), items, clause.iter)
+        is_last = clause is node.generators[-1]
+        conditions = clause.ifs if is_last else _unless_repeating(key, clause.ifs)
+        clauses.append(changed(clause, iter=items, ifs=conditions))
+    return clauses
+
+
+def _last_phase(node: Any, key: int) -> ast.expr:
+    outer, *inner = node.generators
+    if isinstance(node, ast.ListComp):
+        return ast.ListComp(node.elt, [changed(outer, iter=method_call(held(key), "rest")), *inner])
+    # Merging sets or dicts would take long. This one first takes the earlier items from a function instead,
+    # while its variables get blanks.
+    earlier = named(_EARLIER)
+    target = ast.Tuple([ast.Name(_EARLIER, ast.Store()), ast.Name(_ITEMS, ast.Store())], ast.Store())
+    clauses = [ast.comprehension(target, method_call(held(key), "rounds", _blank(outer.target)), [], 0)]
+    is_earlier = ast.Compare(earlier, [ast.IsNot()], [ast.Constant(None)])
+    for clause in node.generators:
+        once = ast.Tuple([_blank(clause.target)], ast.Load())
+        items = named(_ITEMS) if clause is outer else ast.IfExp(is_earlier, once, clause.iter)
+        conditions = [ast.BoolOp(ast.Or(), [is_earlier, each]) for each in clause.ifs]
+        clauses.append(changed(clause, iter=items, ifs=conditions))
+    part = ast.Call(earlier, [], [])
+    if _unpacks(node):
+        return ast.DictComp(ast.IfExp(is_earlier, ast.Dict([part], [part]), node.key), node.value, clauses)
+    elements = [ast.IfExp(is_earlier, part, each) for each in _elements_of(node)]
+    phase: ast.expr = type(node)(*elements, clauses)
+    return phase
+
+
+def _blank(target: ast.expr) -> ast.expr:
+    """Return any value that can be assigned to a target."""
+    return ast.Tuple(list(map(_blank, getattr(target, "elts", ()))), ast.Load())
+
+
+def _without_items(node: Any, clauses: list[ast.comprehension], action: ast.expr) -> ast.expr:
+    """Return a comprehension of the same kind that only evaluates `action`, whose value is false."""
+    *outer, last = clauses
+    nothing = [ast.Constant(None) for _ in _elements_of(node)]
+    empty: ast.expr = type(node)(*nothing, [*outer, changed(last, ifs=[*last.ifs, action])])
+    return at(node, empty)

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import loaded_own_modules, namespace_of
 from lakeshore.analysis.parts import closure_of
-from lakeshore.cells.own_modules.left_over import left_over
+from lakeshore.cells.own_modules.repeated_imports import left_over
 from lakeshore.cells.resume.process.addresses import Address
 from lakeshore.cells.resume.process.user_code import UserCode, home_of, layers_of
 from lakeshore.functions.project.guesses import can_change, is_token

@@ -13,20 +13,23 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import itertools
 import sys
 import weakref
-from collections.abc import Callable, Iterator
+import zlib
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.facts import Needs
 from lakeshore.base.patching import Patches, tolerating
+from lakeshore.cells import arrays
 from lakeshore.cells.resume.aspects import Aspect, Rebuild
 from lakeshore.cells.resume.features import intercept
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle, require
-from lakeshore.integrations.torch.snapshots.batches import checksum
 
 MODULE: Final = "torch.utils.data.dataloader"
 WITH_WORKERS: Final = f"{MODULE}:_MultiProcessingDataLoaderIter"
@@ -36,7 +39,6 @@ NEEDS: Final = Needs(
 )
 MOST_EARLIER_BATCHES = 2000
 """How many batches of earlier epochs are loaded again to bring persistent workers into their former state."""
-
 RESTARTED: Final = (
     "The persistent workers of a DataLoader were restarted, so any random augmentation in them differs from "
     "that of an uninterrupted run."
@@ -45,6 +47,12 @@ _UNSEEDED: Final = (
     "The workers of a DataLoader produce different batches on every run, so the rest of the interrupted "
     "epoch cannot be compared with an uninterrupted run."
 )
+_NUMBERS: Final = 64
+"""How many numbers of each tensor are read. Reading all of them would slow the loop."""
+_PARTS: Final = 16
+"""How many items of a container, and how many tensors and other values of a batch, are read."""
+_DEPTH: Final = 5
+_TEXT: Final = 256
 
 
 @dataclass(slots=True)
@@ -295,3 +303,43 @@ def _initialize(iterator: Any, loader: Any, seed: int) -> None:
     finally:
         iterator.__class__ = kind
     iterator._base_seed = seed
+
+
+def checksum(batch: object, previous: int) -> int:
+    """Continue a checksum with a sample of a batch."""
+    result = previous
+    with contextlib.suppress(Exception):  # a batch may be any object, such as a sparse tensor
+        for sample in itertools.islice(_samples(batch, _DEPTH), _PARTS):
+            result = zlib.crc32(ascii(sample).encode(), result)
+    return result
+
+
+def _samples(value: Any, depth: int) -> Iterator[object]:
+    if libraries.is_instance(value, "torch", "Tensor"):
+        if value.is_cpu:
+            count = value.numel()
+            positions = sys.modules["torch"].arange(0, count, _stride(count), device="cpu")
+            yield tuple(value.shape), value.detach().take(positions).tolist()
+    elif arrays.is_array(value):
+        yield value.shape, value.flat[:: _stride(value.size)].tobytes()
+    elif type(value) in (str, bytes):
+        yield value[:_TEXT]
+    elif type(value) in ATOMS:
+        yield value
+    elif depth:
+        for part in itertools.islice(_parts(value), _PARTS):
+            yield from _samples(part, depth - 1)
+
+
+def _stride(count: int) -> int:
+    """Return an odd stride. An even one would often read the same corner of each image."""
+    return count // _NUMBERS | 1
+
+
+def _parts(value: Any) -> Any:
+    if isinstance(value, (list, tuple)):
+        return value
+    if isinstance(value, Mapping):
+        # The order of the keys may come from a set, and then differs between processes.
+        return (value[key] for key in sorted(value, key=str))
+    return libraries.attributes_of(value).values()

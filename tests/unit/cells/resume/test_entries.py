@@ -285,7 +285,7 @@ def test_a_snapshot_within_a_statement_of_an_earlier_release_keeps_its_slots(mon
     cell = "total = 5\ntotal += len(one()) + sum([scale(n) for n in (1, 2, 3)])"
     monkeypatch.setattr("lakeshore.cells.resume.loops.base.LEAST_SECONDS", 0)
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("lakeshore.cells.resume.statements.calls_within", lambda *_, **__: [])
+        earlier_release.setattr("lakeshore.cells.resume.rewrite.calls_within", lambda *_, **__: [])
         frames, *rest = Attempt(fresh(source), last=2).run(cell).saved
     assert "target" not in frames[0]
     attempt = Attempt(fresh())

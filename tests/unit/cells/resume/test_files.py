@@ -16,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 from lakeshore import wire
-from lakeshore.cells.resume.files import backups, paths, set_aside, undo_log
+from lakeshore.cells.resume.files import paths, set_aside, undo_log
 from lakeshore.cells.resume.files.contents import FileContents
 from lakeshore.cells.resume.files.handles import OpenFiles
 from lakeshore.cells.resume.files.records import FileRecords
@@ -118,7 +118,7 @@ def test_a_cell_that_only_reads_records_nothing(job):
     with job.attempt():
         assert not Path("log").exists()
     assert job.values == []
-    assert not backups.folder_of("job").exists()
+    assert not set_aside.backup_folder_of("job").exists()
 
 
 def test_the_changes_before_the_first_snapshot_cost_one_commit(job):
@@ -194,7 +194,7 @@ def test_a_snapshot_knows_the_files_beyond_the_limit_of_the_log(job, monkeypatch
 def test_what_cannot_be_set_aside_stays(job):
     with job.attempt():
         append("log", "paid")
-    (backups.root() / "set-aside").touch()
+    (set_aside.backup_root() / "set-aside").touch()
     with job.attempt():
         assert files() == {"log": b"paid"}
 
@@ -202,7 +202,7 @@ def test_what_cannot_be_set_aside_stays(job):
 def test_a_restart_without_the_records_keeps_the_files_and_says_so(job):
     with job.attempt():
         append("log", "a")
-    backups.discard("job")
+    set_aside.discard("job")
     with job.attempt():
         assert files() == {"log": b"a"}
     assert len(job.notes) == 1
@@ -309,7 +309,7 @@ def test_a_file_without_a_backup_matters_only_until_it_is_overwritten(job, use):
         Path("best").write_text("good")
         job.save()
         Path("best").write_text("to")
-    backups.discard("job")
+    set_aside.discard("job")
     with job.attempt():
         if use == "read":
             with pytest.raises(StartedAgain, match="`best`"):
@@ -483,7 +483,7 @@ def test_a_file_that_cannot_be_restored_is_named_and_never_read(job, mode):
         with open("table", mode) as file:
             file.write("of the lost part")
     left = files()
-    (backups.root() / "set-aside").touch()  # as on a full disk, nothing can be set aside
+    (set_aside.backup_root() / "set-aside").touch()  # as on a full disk, nothing can be set aside
     with job.attempt():
         pass
     assert "`table` changed after the cell's snapshot, and could not be restored" in "".join(job.notes)

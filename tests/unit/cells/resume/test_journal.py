@@ -12,7 +12,7 @@ import pytest
 from support.flow_attempts import Killed, define, fresh
 
 from lakeshore.cells.clients import kinds
-from lakeshore.cells.resume.journal import entries, outcomes, series
+from lakeshore.cells.resume.journal import entries, recorder, series
 from lakeshore.cells.resume.journal.aspect import Journal, open_series
 from lakeshore.worker.os_process import process_token
 
@@ -171,7 +171,7 @@ def test_calls_whose_inputs_differ_in_the_next_attempt_run_again(change, tmp_pat
     ("expression", "reason"), [("(n for n in 'a')", "cannot be pickled"), ("bytes(2000)", "is larger than")]
 )
 def test_a_result_that_cannot_be_stored_is_computed_again(expression, reason, monkeypatch):
-    monkeypatch.setattr(outcomes, "MOST_RESULT_BYTES", 1000)
+    monkeypatch.setattr(recorder, "MOST_RESULT_BYTES", 1000)
     job = Job()
     job.attempt(expression, last=8)
     job.attempt(expression)

@@ -20,7 +20,7 @@ from lakeshore.cells.parcel import Packer, Parcel, unpack
 from lakeshore.cells.pickling.table import Table
 from lakeshore.cells.resume import live
 from lakeshore.cells.resume.obstacles import CannotResume
-from lakeshore.cells.resume.reducers import Reducers
+from lakeshore.cells.resume.session import Reducers
 from lakeshore.integrations.torch.snapshots import loaders
 
 needs_fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="workers would have to import this module")

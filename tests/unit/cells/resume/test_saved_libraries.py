@@ -7,11 +7,10 @@ import types
 
 import pytest
 
-from lakeshore.cells.resume import contexts
+from lakeshore.cells.resume import flow
 from lakeshore.cells.resume.obstacles import Obstacle
 from lakeshore.cells.resume.process.trackers import Trackers, connected
-from lakeshore.cells.resume.reducers import Reducers
-from lakeshore.cells.resume.session import all_aspects
+from lakeshore.cells.resume.session import Reducers, all_aspects
 
 RELEASED = """Surroundings Modes Iterators FileContents FileRecords OpenFiles LogHandlers LibrarySettings
 Trackers Attributes Activity Figures Graphs Omissions LossyPickles Caveats KerasObjects Frameworks"""
@@ -54,7 +53,7 @@ def test_the_block_of_a_library_can_be_continued(name, arguments):
     pytest.importorskip(name.partition(":")[0])
     manager = pkgutil.resolve_name(name)(*arguments)
     with manager:
-        assert contexts.check(manager, "line 1") is None
+        assert flow.check(manager, "line 1") is None
 
 
 @pytest.mark.slow

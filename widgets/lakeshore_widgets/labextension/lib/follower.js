@@ -16,7 +16,7 @@ import { ShellNotice } from "./shell.js";
 import { codeCells, Shown } from "./shown.js";
 import { Widgets } from "./widgets.js";
 
-/** The kernel puts this where it has dropped output. See lakeshore/kernel/host/thinning.py. */
+/** The kernel puts this where it has dropped output. See lakeshore/kernel/host/journal.py. */
 const OMITTED = "lakeshore: some output is missing here";
 
 export class Follower {

@@ -1,4 +1,4 @@
-// Finds the panels of jobs among the outputs of a notebook. See lakeshore/notebook/panels/outputs.py.
+// Finds the panels of jobs among the outputs of a notebook. See lakeshore/notebook/panels/displays.py.
 /** @import { ICodeCellModel } from "@jupyterlab/cells" */
 /** @import { Mark, Output, Subject } from "./protocol" */
 

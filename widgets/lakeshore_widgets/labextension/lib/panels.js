@@ -10,7 +10,7 @@ import { markOf, panelsIn, unmarkedPanelsIn } from "./marks.js";
 import { runOf, sendShell } from "./relay.js";
 import { coreutils } from "./shared.js";
 
-/** See lakeshore/notebook/panels/pages.py. */
+/** See lakeshore/notebook/panels/busy_kernel.py. */
 const COMM = "lakeshore_panels_1";
 /** Removing an output would move those that JupyterLab updates by their index. */
 const BLANK = { "text/html": '<div class="lk-blank"></div>', "text/plain": "" };
