@@ -177,6 +177,8 @@ def _open(view: View, original: Any, file: Any, mode: str = "r", *args: Any, **k
     def opener(name: Any, flags: int) -> int:
         """The file keeps its name, and its audit event comes before any change."""
         assert path is not None
+        if flags & os.O_EXCL and ask(view.place_of, path):  # the event lets a resumed job remove a leftover
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), os.fspath(file))
         target = _target(view, path, flags, name)
         if target is name:
             return _open_real(name, flags)
@@ -184,8 +186,6 @@ def _open(view: View, original: Any, file: Any, mode: str = "r", *args: Any, **k
             ask(_open_version, target, path, flags & ~os.O_EXCL if target == view.own(path) else flags)
         )
 
-    if path and "x" in mode and ask(view.place_of, path):
-        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), os.fspath(file))
     outer, _thread.opening = _thread.opening, file if path is None else os.fspath(file)
     try:
         return original(file, mode, *args, **({**keywords, "opener": opener} if path else keywords))

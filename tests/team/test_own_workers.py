@@ -82,9 +82,9 @@ def test_a_notebook_starts_workers_whose_jobs_run_in_place(lab, stops):
     wait_until((home / "held").exists, PATIENCE)
     job = alice.literal("str(job)")
     [busy] = [row["pid"] for row in lab.plane("bob").workers() if row["running"]]
-    wait_until(lambda: "config.json has changed" in alice.run("%lakeshore logs job").text, PATIENCE)
     psutil.Process(busy).kill()
-    assert lab.queue("alice").result(job, timeout=PATIENCE) == "10"
+    assert lab.queue("alice").result(job, timeout=PATIENCE) == "1"
+    assert "config.json has changed" in alice.run("%lakeshore logs job").text
     wait_until(lambda: job[-8:] not in alice.run("%lakeshore worker status").text, PATIENCE)
 
     alice.ok("%lakeshore worker stop gpu")
