@@ -80,6 +80,13 @@ def will_replace(file: str) -> bool:
     return bool(view and path and not ask(view.is_for_all, path))
 
 
+def n_other_names(file: str) -> int:
+    """Return how many further hard links a file has, without the one that keeps the job's version."""
+    view, status = _State.view, os.lstat(file)
+    is_linked = view and ask(lambda: is_same(status_of(file), status_of(view.own(file))))
+    return status.st_nlink - 1 - bool(is_linked)
+
+
 def environment_for(given: Mapping[bytes, Any]) -> dict[bytes, bytes]:
     """Return the variables that a program needs for the running job's view, besides the `given` ones."""
     path = os.fsdecode(given.get(b"PYTHONPATH", ""))

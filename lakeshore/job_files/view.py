@@ -378,12 +378,14 @@ class View:
                 return place
             is_mine = is_same(present, status_of(own))
             is_for_all = self.is_for_all(path)
+            entries = self.journal.of_path.get(path)
+            has_written_last = entries and entries[-1].job == self.job.id
             if flags & os.O_APPEND and (place != own or is_mine):
                 self.note_change(path, "append")
                 return path
             if is_for_all or not flags & os.O_TRUNC:
                 adds = self.job.is_alone and self.is_shared(path)
-                is_ours = place == path and (adds or not (present and self.job.is_alone))
+                is_ours = place == path and (adds or has_written_last or not (present and self.job.is_alone))
                 if is_for_all or is_mine or is_ours or not (place or present):
                     self.note_change(path, "append" if adds else "change", may_create=not flags & os.O_EXCL)
                     return path
@@ -393,8 +395,7 @@ class View:
                     self._copy_to_own(path)
                     self.add("write", path, is_placed=False, before=path)
                     return own
-            entries = self.journal.of_path.get(path)
-            is_last = is_mine and entries and entries[-1].job == self.job.id and path not in self.shared
+            is_last = is_mine and has_written_last and path not in self.shared
             if is_last and present and present.st_nlink == 2:  # a further link is a backup for a snapshot
                 return own
             if present is None:  # most files are new, and need neither a draft nor a previous version

@@ -80,7 +80,6 @@ del rows, streams, handler, file
     assert "may " not in seen.text
 
 
-@pytest.mark.long
 def test_the_part_that_runs_twice_finds_the_files_of_the_snapshot(notebook):
     start = f"""{START}
 pathlib.Path("out/lines.txt").write_text("".join(f"é{{n}}\\r\\n" for n in range(9000)))

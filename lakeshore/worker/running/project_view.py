@@ -274,9 +274,7 @@ def following(state: RunState, is_key: Callable[[Path], bool]) -> Iterator[None]
             folder.mkdir(mode=0o700, exist_ok=True)
         description.write_text(json.dumps(view.job._asdict()))
         if state.claimed.fence > 1 and not state.rules.rank:
-            with contextlib.suppress(OSError):  # a rollback changes a file in place only if it has one link
-                kept.seal(view.journal, view.job.id, kept.versions_of(view.journal, view.job.id))
-                Path(view.journal.folder_of(view.job.id), "listing").unlink()
+            Path(view.journal.folder_of(view.job.id), "listing").unlink(missing_ok=True)
         if "own_folder" in state.envelope.cfg:
             state.sink.variables(workspace_frames(WorkspaceReport(area=os.fsencode(view.job.folder))))
         view.begin()

@@ -26,6 +26,7 @@ from lakeshore.cells.resume.files.undo_log import (
     read_limit,
 )
 from lakeshore.cells.resume.obstacles import CannotResume
+from lakeshore.job_files.patches import n_other_names
 
 _LINE_BYTES: Final = 4096
 _SCRATCH: Final = ("/tmp", "/var/tmp", "/dev/shm")  # noqa: S108 - nothing is created there
@@ -232,7 +233,7 @@ def put_back(change: Change, aside: SetAside) -> None:
 
 def _is_own_file(path: Path) -> bool:
     """Return whether a file can be overwritten. After a rename, its data may be the backup of another."""
-    return path.is_file() and not path.is_symlink() and path.stat().st_nlink == 1 and os.access(path, os.W_OK)
+    return path.is_file() and not (path.is_symlink() or n_other_names(str(path))) and os.access(path, os.W_OK)
 
 
 def sample_of(path: str, size_bytes: int) -> str | None:
