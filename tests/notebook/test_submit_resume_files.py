@@ -1,6 +1,7 @@
 """A call with ``--resume`` resumes after another job has used its files, or in another root."""
 
 import contextlib
+import random
 
 import pytest
 from support.long_form import LONG
@@ -126,6 +127,53 @@ def test_an_open_file_keeps_its_rows(notebook, mode):
     notebook.submit("train('A')", flags="-q --resume")
     assert notebook.result() == (notebook.folder / "log.csv").read_text().split() == ROWS
     assert (times_run(notebook, "A0"), times_run(notebook, "A3")) == (1, 2)
+
+
+OPERATIONS = """
+import random, shutil
+def operate(draw, text, log):
+    one, other = (Path("out", name) for name in draw.sample(["a.pt", "b.json", "c.csv", "d", "e.txt"], 2))
+    kind = draw.choice(["write", "write", "draft", "append", "edit", "cut", "copy", "move", "remove", "log"])
+    if kind == "log":
+        print(text, file=log, flush=True)
+    elif kind == "write" or not one.exists():
+        one.write_text(text)
+    elif kind == "draft":
+        Path("out/draft").write_text(text)
+        os.replace("out/draft", one)
+    elif kind in ("append", "edit"):
+        with one.open("a" if kind == "append" else "r+") as file:
+            file.write(text[::-1])
+    elif kind == "cut":
+        os.truncate(one, 1)
+    elif kind == "copy":
+        shutil.copy(one, other)
+    elif kind == "move":
+        one.rename(other)
+    else:
+        one.unlink()
+def files():
+    return {path.name: path.read_text() for path in sorted(Path("out").iterdir())}
+def train(seed, crashes=()):
+    draw, seen = random.Random(seed), []
+    os.mkdir("out")
+    with open("out/log", "w") as log:
+        for number in range(8):
+            list(map(operate, [draw] * 3, [f"{number}{letter}" for letter in "xyz"], [log] * 3))
+            seen.append(files())
+            reached(number, *crashes)
+    return seen
+"""
+
+
+@pytest.mark.parametrize("seed", range(12 if LONG else 2))
+def test_a_killed_job_finds_the_files_of_a_plain_call(notebook, seed):
+    notebook.enter({}, CRASH, SET_UP, OPERATIONS)
+    notebook.ok(f"expected = train({seed})", "shutil.rmtree('out')")
+    notebook.submit(f"train({seed}, {random.Random(seed).sample(range(1, 8), 2)})", flags="-q --resume")
+    assert notebook.result() == notebook.kernel.value("expected"), notes_of(notebook)
+    assert notebook.kernel.value("files()") == notebook.kernel.value("expected[-1]")
+    assert times_run(notebook, 0) == 2, notes_of(notebook)
 
 
 def test_jobs_can_share_a_database(notebook):
