@@ -1,9 +1,4 @@
-"""The agent's process: own the store, serve it on a private socket, and keep workers running.
-
-The routes through which a notebook reads what jobs wrote on this host.
-
-They reach whatever the user's account can read, as any job that the same caller submits does.
-"""
+"""The agent's process: own the store, serve it on a private socket, and keep workers running."""
 
 from __future__ import annotations
 
@@ -319,6 +314,10 @@ def _modules_in(directory: str | None) -> list[str]:
             "correct the path"
         ) from None
     return [stem for name in names if (stem := name.removesuffix(".py")).isidentifier()]
+
+
+# The routes through which a notebook reads what jobs wrote on this host. They reach whatever the user's
+# account can read, as any job that the same caller submits does.
 
 
 def job_file_routes(context: ServerContext, layout: Layout) -> list[ApiRoute]:

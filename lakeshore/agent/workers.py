@@ -4,11 +4,6 @@ Each queue has a slot for each GPU, or one slot on a host without GPUs. A slot i
 file, so a new agent finds the workers of an earlier one. A worker exits by itself when it is idle.
 
 Any idle worker may take the next job, so a job is kept off a crowded GPU by not having a worker there.
-
-The environment variables that workers start with: those of the latest login, changed by ``--setup``.
-
-They may contain credentials, so they are only kept in memory. A new agent has those of the login that started
-it, and runs the setup commands again.
 """
 
 from __future__ import annotations
@@ -452,6 +447,11 @@ class Meter:
             self._loads = Loads(environment)
             self._measured_at = time.monotonic()
         return self._loads.of(assignment.gpus, assignment.variables)
+
+
+# The environment variables that workers start with: those of the latest login, changed by ``--setup``. They
+# may contain credentials, so they are only kept in memory. A new agent has those of the login that started
+# it, and runs the setup commands again.
 
 
 class SetupFailed(DispatchError):

@@ -1,11 +1,4 @@
-"""Read and set the global random generators of `random` and of libraries, and detect seeding.
-
-Tell from a state of Python's random generator whether it was given a seed.
-
-`random.seed` repeats its argument until it fills the state, whereas an unseeded generator is filled with
-entropy. Both the filling and the later steps can be reversed. The constants are those of ``init_by_array``
-and ``genrand_uint32`` in CPython's ``Modules/_randommodule.c``.
-"""
+"""Read and set the global random generators of `random` and of libraries, and detect seeding."""
 
 from __future__ import annotations
 
@@ -153,6 +146,12 @@ def was_just_seeded(name: str, state: Any) -> bool:
         return shows_seed(name)
     _, words, _ = state
     return bool(words[0] == _FIRST_WORD)
+
+
+# Tell from a state of Python's random generator whether it was given a seed. `random.seed` repeats its
+# argument until it fills the state, whereas an unseeded generator is filled with entropy. Both the filling
+# and the later steps can be reversed. The constants are those of ``init_by_array`` and ``genrand_uint32`` in
+# CPython's ``Modules/_randommodule.c``.
 
 
 @functools.lru_cache(maxsize=1)

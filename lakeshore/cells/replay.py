@@ -1,9 +1,4 @@
-"""Run the earlier statements that a job of a sweep repeats before its cell.
-
-Give the random generators the states that an import would leave if it ran for the first time.
-
-Some modules draw numbers when they are imported, but a worker's process may have them already.
-"""
+"""Run the earlier statements that a job of a sweep repeats before its cell."""
 
 from __future__ import annotations
 
@@ -166,6 +161,10 @@ def _run(shell: JobShell, cell: Cell, statement: Repeated, before: dict[str, Any
             "and start the sweep again."
         )
     return error
+
+
+# Give the random generators the states that an import would leave if it ran for the first time. Some modules
+# draw numbers when they are imported, but a worker's process may have them already.
 
 
 def repeat_draws(earlier: list[str], code: str, states: dict[str, Any]) -> bool:

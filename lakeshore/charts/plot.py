@@ -2,12 +2,6 @@
 
 The HTML has neither scripts nor style attributes, so it suits a strict content security policy. Without
 `picture.STYLE`, the legend and the image remain.
-
-The controls below a plot: smoothing, zoom and the choice of scale.
-
-They run in the browser (``controls.js``), because a kernel cannot answer while a cell is running, and a saved
-notebook has no kernel. Each plot carries its points in a custom element, which is invisible until a page has
-run the script once. Where scripts are removed, as in an untrusted notebook, the plain plot remains.
 """
 
 from __future__ import annotations
@@ -236,6 +230,12 @@ def _rows(lines: Sequence[tuple[str, Sequence[Point]]], place: float, goal: int)
 
 def _place(place: float) -> str:
     return f"{int(place):,}" if place == int(place) and abs(place) < 1e15 else number(place)
+
+
+# The controls below a plot: smoothing, zoom and the choice of scale. They run in the browser
+# (``controls.js``), because a kernel cannot answer while a cell is running, and a saved notebook has no
+# kernel. Each plot carries its points in a custom element, which is invisible until a page has run the script
+# once. Where scripts are removed, as in an untrusted notebook, the plain plot remains.
 
 
 @cache

@@ -1,10 +1,4 @@
-"""``lakeshore worker``: starts and supervises `python -m lakeshore.daemon`, lists workers, and stops them.
-
-Finds, stops and supervises worker processes.
-
-A plane stores a worker's pid, but the system reuses a pid after its process exits. A process is therefore
-first pinned (with a pidfd, if available), then verified, and only then signalled.
-"""
+"""``lakeshore worker``: starts and supervises `python -m lakeshore.daemon`, lists workers, and stops them."""
 
 from __future__ import annotations
 
@@ -335,6 +329,11 @@ def _select_file(address: str) -> list[str]:
         )
     os.environ["LAKESHORE_HOME"] = str(path)
     return []
+
+
+# Finds, stops and supervises worker processes. A plane stores a worker's pid, but the system reuses a pid
+# after its process exits. A process is therefore first pinned (with a pidfd, if available), then verified,
+# and only then signalled.
 
 
 class Process:

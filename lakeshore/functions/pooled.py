@@ -1,11 +1,6 @@
 """Runs an `Executor` or joblib call on a worker, and stores the extra data that its future needs.
 
 Such a job has a ``pooled`` entry in the envelope's `fn`.
-
-Serializes an exception on a worker and rebuilds it in the process that waits for the job.
-
-Unpickling an exception normally calls its class with `args`, which fails or changes the message for many
-classes. This module rebuilds exceptions without calling the constructor.
 """
 
 from __future__ import annotations
@@ -134,6 +129,11 @@ class Pooled:
         except Exception:  # noqa: BLE001 - a user-defined class; the job still fails with its message
             return []
         return [record]
+
+
+# Serializes an exception on a worker and rebuilds it in the process that waits for the job. Unpickling an
+# exception normally calls its class with `args`, which fails or changes the message for many classes. This
+# module rebuilds exceptions without calling the constructor.
 
 
 def as_data(error: BaseException) -> Parts:

@@ -2,11 +2,6 @@
 
 A submit rejects what cannot be serialized, and a worker rejects what it is not allowed to run. The worker
 makes its checks before it unpickles or imports anything.
-
-Caches the serialized form of by-value functions for as long as nothing that they capture changes.
-
-A function is cached only if it captures nothing but constants, and functions, classes and modules. A captured
-list, instance or locally defined class may have been mutated, so such a function is pickled every time.
 """
 
 from __future__ import annotations
@@ -447,6 +442,11 @@ def check_runtime(name: object, runtime: object, *, exact: bool) -> None:
             f"{pickle.HIGHEST_PROTOCOL}. Run a worker with the Python version that was used to submit the "
             "job."
         )
+
+
+# Caches the serialized form of by-value functions for as long as nothing that they capture changes. A
+# function is cached only if it captures nothing but constants, and functions, classes and modules. A captured
+# list, instance or locally defined class may have been mutated, so such a function is pickled every time.
 
 
 class Known(NamedTuple):

@@ -1,9 +1,4 @@
-"""Gives the numbers in a template their names. See `lakeshore.metrics.lines` for templates.
-
-Finds names that are not directly before their numbers, as in ``loss at step 3: 0.4`` or ``0.4 (train)``.
-
-All functions take a template (see `lakeshore.metrics.lines`), in which counters are overwritten with ``|``.
-"""
+"""Gives the numbers in a template their names. See `lakeshore.metrics.lines` for templates."""
 
 from __future__ import annotations
 
@@ -183,6 +178,10 @@ def _words_of_name(words: list[str], *, is_quoted: bool) -> list[str]:
     if len(name) > MOST_WORDS or (is_quoted and not name):  # a sentence, or a dict key such as "steps"
         return words[-1:]
     return name[::-1]
+
+
+# Finds names that are not directly before their numbers, as in ``loss at step 3: 0.4`` or ``0.4 (train)``.
+# All functions take a template (see `lakeshore.metrics.lines`), in which counters are overwritten with ``|``.
 
 
 def without_phrases(text: str) -> str:

@@ -17,17 +17,10 @@ only the last frames. A status may also have these keys:
 Four other values may precede a status. The key that marks them comes first:
 
 - ``{"points": pieces, "groups": groups}``: the new points. A piece is ``[key, axis, data, is_whole]``. The
-  groups of each piece are in a separate list, which the oldest journals lack. See
-  `lakeshore.metrics.reports`.
+  groups of each piece are in a separate list, which the oldest journals lack.
 - ``{"outline": pieces, "groups": groups}``: a coarse version of each whole curve, for readers of many jobs.
 - ``{"saved": tag, "curves": positions}``: where the curves stood when the checkpoint with this tag was saved.
 - ``{"drop": keys}``: the former keys of curves that were renamed.
-
-Encodes the parts of a curve for `lakeshore.metrics.reports`. This is a stored format.
-
-The data of a piece is all x values and then all y values, as little-endian doubles. Its groups are empty, or
-three little-endian floats for each point: the size, the shift, and the mean minus the point's value if that
-is finite. The difference keeps the precision of a flat curve. A size of 0 means that a point has no group.
 """
 
 from __future__ import annotations
@@ -71,7 +64,7 @@ _POINT_BYTES: Final = 16
 _GROUP: Final = struct.Struct("<3f")
 _LARGEST_FLOAT: Final = 3e38
 UNNAMED, UNRELATED = "unnamed", "unrelated"
-"""The reasons. They are stored, see `lakeshore.metrics.reports`."""
+"""The reasons. They are stored."""
 _FIX: Final = 'Print a counter and a name, as in `print(f"epoch {epoch} loss={loss}")`, or call `run.log`.'
 HINTS: Final = {
     UNNAMED: f"There is no plot, because it is unclear what the printed numbers measure. {_FIX}",
@@ -314,6 +307,12 @@ def _usage_in(value: Any) -> Usage | None:
     if not all(each is None or 0 <= each < 2**63 for each in fields):
         return None
     return Usage(*fields)
+
+
+# The encoding of the parts of a curve is a stored format too. The data of a piece
+# is all x values and then all y values, as little-endian doubles. Its groups are empty, or three
+# little-endian floats for each point: the size, the shift, and the mean minus the point's value if that is
+# finite. The difference keeps the precision of a flat curve. A size of 0 means that a point has no group.
 
 
 class Piece(NamedTuple):

@@ -1,10 +1,4 @@
-"""Find the jobs that the argument of a magic means, and wait for them so that Ctrl-C works promptly.
-
-Remember the job of a whole cell under the names that its last statement assigns.
-
-``model = trainer.fit()`` assigns `model` in the job. The notebook's variable keeps its value, so it cannot
-hold the id.
-"""
+"""Find the jobs that the argument of a magic means, and wait for them so that Ctrl-C works promptly."""
 
 from __future__ import annotations
 
@@ -388,6 +382,10 @@ def as_magic(plane: Plane, suggestion: Suggestion) -> str:
 def envelope_of(plane: Plane, id: str) -> wire.Envelope | None:
     """Return a job's envelope, or None for a plain payload."""
     return stored_envelope(plane.envelope(id))
+
+
+# Remember the job of a whole cell under the names that its last statement assigns. ``model = trainer.fit()``
+# assigns `model` in the job. The notebook's variable keeps its value, so it cannot hold the id.
 
 
 class Target(NamedTuple):

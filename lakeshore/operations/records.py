@@ -2,7 +2,7 @@
 
 ``LAKESHORE_HOME/records`` has one `Manifest` for each state of a project, and each content once, in
 ``files``. The directory serves several planes, so a file in ``uses`` lists the jobs of each submission.
-`lakeshore.operations.records` decides which files are recorded.
+`ProjectFiles` decides which files are recorded.
 """
 
 from __future__ import annotations

@@ -1,10 +1,4 @@
-"""Turn an attempt into a record, and publish its files. The caller holds the ledger's lock.
-
-Keep the rows that other jobs have added to a shared log while a job with a pinned path was interrupted.
-
-Such a job takes its path back, with its own version of the file. The rows of the others wait in its
-directory, and return to the shared file when its attempt ends. The caller holds the ledger's lock.
-"""
+"""Turn an attempt into a record, and publish its files. The caller holds the ledger's lock."""
 
 from __future__ import annotations
 
@@ -153,6 +147,11 @@ def _made_distinct(versions: Versions, entry: Entry, path: Path) -> Entry:
         if entry.id != first.id and not versions.needed.among([entry.id]):
             break
     return entry
+
+
+# Keep the rows that other jobs have added to a shared log while a job with a pinned path was interrupted.
+# Such a job takes its path back, with its own version of the file. The rows of the others wait in its
+# directory, and return to the shared file when its attempt ends. The caller holds the ledger's lock.
 
 
 def set_aside(ledger: Ledger, job: str, left: Iterable[Entry]) -> None:

@@ -3,10 +3,6 @@
 It is in LAKESHORE_HOME if possible, because a program that lists the root should find only its own files. It
 is in the root if that is on another disk, since homes are small, or is another user's, since all workers of a
 root must use the same state. For the same reason, a directory `IN_ROOT` that exists is always used.
-
-The root of a connected host, which SLURM nodes share although their file locks may be local.
-
-This uses the lock and the files of `lakeshore.shipping.cluster_sharing`, in a directory of the ledger.
 """
 
 from __future__ import annotations
@@ -103,6 +99,10 @@ def _existing(path: Path) -> Path:
 def hashed(text: str) -> str:
     """Return a file name that stands for any text."""
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:20]
+
+
+# The root of a connected host, which SLURM nodes share although their file locks may be local. This uses the
+# lock and the files of `lakeshore.shipping.cluster_sharing`, in a directory of the ledger.
 
 
 def prepare(root: Path) -> None:

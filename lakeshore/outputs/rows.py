@@ -2,11 +2,6 @@
 
 A job that finds no file begins its own as if it were the first: with a byte order mark, comments or a header.
 That *preamble* is left out if the shared file already has it. Every other byte is appended.
-
-Tell a table's header from its first row of data.
-
-A repeated header is easy to see, and a lost row is not. A line is therefore data unless there is evidence
-that it names the columns: numbers below it, the usual names of columns, or the way in which it was written.
 """
 
 from __future__ import annotations
@@ -143,6 +138,11 @@ def end_last_line(shared: Path, rows: bytes, *, follows_preamble: bool) -> None:
         file.seek(-len(breaks[0]), os.SEEK_END)
         if file.read() not in breaks and not rows.startswith(breaks):
             file.write(("\r\n" if start.lines[0].endswith("\r\n") else "\n").encode(start.encoding))
+
+
+# Tell a table's header from its first row of data. A repeated header is easy to see, and a lost row is not. A
+# line is therefore data unless there is evidence that it names the columns: numbers below it, the usual names
+# of columns, or the way in which it was written.
 
 
 def is_header(

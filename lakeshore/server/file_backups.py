@@ -1,12 +1,4 @@
-"""Put the files of a server's storage into a backup of its store, and put them back after a restore.
-
-The notes that tell the files of a deleted job from those of a job that the database has never known.
-
-A note is written to the database while its job exists, and outlasts the job. A note without a job therefore
-proves that the job was deleted, by whichever process or version. A backup has no notes about later jobs.
-
-Each note is an empty journal in `RESERVED`. Its ``stem`` is JSON: the job's id, and the time of the note.
-"""
+"""Put the files of a server's storage into a backup of its store, and put them back after a restore."""
 
 from __future__ import annotations
 
@@ -321,6 +313,13 @@ def _look_for_files(plane: NamespaceStore, id: str, has: Callable[[ObjectKey], b
         if file.content is not None:
             found[file.name] = is_present(stored.full_key(file.name, prefix))
     return found
+
+
+# The notes that tell the files of a deleted job from those of a job that the database has never known. A note
+# is written to the database while its job exists, and outlasts the job. A note without a job therefore proves
+# that the job was deleted, by whichever process or version. A backup has no notes about later jobs.
+#
+# Each note is an empty journal in `RESERVED`. Its ``stem`` is JSON: the job's id, and the time of the note.
 
 
 class FileNotes:

@@ -1,11 +1,6 @@
 """The outermost layer: it checks Host, Origin and the client's release, and counts and logs each request.
 
 Paths are matched while still percent-encoded, so that an encoded ``/`` or ``..`` cannot change the route.
-
-Prometheus metrics: requests, latencies, waiting requests, streams, queues and the store's health.
-
-`QueryCache` limits the load on the store, however often the metrics are scraped. The number of series is
-also bounded: labels are route templates, methods, statuses, states, tables, and the longest queues.
 """
 
 from __future__ import annotations
@@ -254,6 +249,11 @@ def set_up(form: Form) -> None:
         logger = logging.getLogger(name)
         logger.handlers, logger.propagate = [handler], False
         logger.setLevel(logging.WARNING if form == "off" or name.startswith("uvicorn") else logging.INFO)
+
+
+# Prometheus metrics: requests, latencies, waiting requests, streams, queues and the store's health.
+# `QueryCache` limits the load on the store, however often the metrics are scraped. The number of series is
+# also bounded: labels are route templates, methods, statuses, states, tables, and the longest queues.
 
 
 class Metrics:

@@ -1,10 +1,4 @@
-"""Collects the strings and the user's modules that a job mentions, without running or importing anything.
-
-Decide which of the paths that a job's strings may mean were written as paths by the user.
-
-Only those are sent in advance. Any other string is data, even if a file has that name. The job gets such a
-file when it opens it, so a mistake toward data costs a second job, whereas the opposite one cannot be undone.
-"""
+"""Collects the strings and the user's modules that a job mentions, without running or importing anything."""
 
 from __future__ import annotations
 
@@ -260,6 +254,11 @@ def _texts_in(value: Any) -> Iterator[tuple[_Place, Any]]:
             parts += value.__defaults__ or ()
         for index, part in enumerate(filter(_is_short_text, parts)):
             yield _Place((id(value), index), is_named=True), part
+
+
+# Decide which of the paths that a job's strings may mean were written as paths by the user. Only those are
+# sent in advance. Any other string is data, even if a file has that name. The job gets such a file when it
+# opens it, so a mistake toward data costs a second job, whereas the opposite one cannot be undone.
 
 
 def looks_like_path(text: str) -> bool:

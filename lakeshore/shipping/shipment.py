@@ -3,13 +3,6 @@
 `lakeshore.shipping.mentions` finds the job's strings and modules, and `lakeshore.shipping.file_choice` the
 paths that the user wrote. `lakeshore.shipping.project` lists the other files. The result is a `Manifest`,
 from which `lakeshore.shipping.workspace` provides them on the worker.
-
-Turn a job's files into content, such that an edit changes little of it.
-
-The content store sends only what the host lacks, and resumes. A large file therefore becomes several pieces.
-Small files are bundled, which saves a request for each. Whether a bundle ends with a file depends only on
-that file, so adding, removing or editing one leaves the other bundles as they are. The list of very many
-files is divided into tables in the same way.
 """
 
 from __future__ import annotations
@@ -456,6 +449,13 @@ class Shipment:
             if name in files and name not in modules:
                 unnamed[name] = files.pop(name)
         return SentFiles(at=self._at, files=files, unnamed=unnamed)
+
+
+# Turn a job's files into content, such that an edit changes little of it. The content store sends only what
+# the host lacks, and resumes. A large file therefore becomes several pieces. Small files are bundled, which
+# saves a request for each. Whether a bundle ends with a file depends only on that file, so adding, removing
+# or editing one leaves the other bundles as they are. The list of very many files is divided into tables in
+# the same way.
 
 
 class Upload:

@@ -1,10 +1,6 @@
 """The spellings under which a path is stored, as on a laptop that ignores case, and the links between them.
 
 A host distinguishes ``Data`` from ``data``, and a typed ``é`` from one that is stored as two characters.
-
-Recognize the links on a host that lead from a typed spelling of a name to the stored one beside it.
-
-They serve programs and C libraries, and are neither listed by Python nor reported as a job's files.
 """
 
 from __future__ import annotations
@@ -38,6 +34,10 @@ def spellings_of(path: str, names_in: Callable[[str], Mapping[str, list[str]]]) 
         found = [f"{start}{each}/" for start in spellings for each in names_in(start).get(folded(name), ())]
         spellings = found or [f"{spellings[0]}{name}/"]
     return [each[:-1] for each in spellings]
+
+
+# Recognize the links on a host that lead from a typed spelling of a name to the stored one beside it. They
+# serve programs and C libraries, and are neither listed by Python nor reported as a job's files.
 
 
 def is_spelling_link(path: str) -> bool:

@@ -1,10 +1,6 @@
 """Stop a job that uses a file of the project which it did not get, or of which the host has an older version.
 
 The job reports the path, so that the kernel can run the cell again with that file.
-
-Notice that a job on a host has missed a file outside the project, whose name the host was not told.
-
-The job records what it looked for and how many paths it found. The submitter then counts its own.
 """
 
 # ruff: noqa: PTH112, PTH207 - `pathlib` matches hidden files, and raises for strings that are no paths
@@ -172,6 +168,10 @@ class UnsentFiles:
                 "which lakeshore could not adjust for the host. Use a relative path instead."
             )
         return None
+
+
+# Notice that a job on a host has missed a file outside the project, whose name the host was not told. The job
+# records what it looked for and how many paths it found. The submitter then counts its own.
 
 
 class OutsideLookups:

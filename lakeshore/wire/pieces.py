@@ -1,13 +1,7 @@
 """Cuts large data into pieces that its other versions are likely to share, and assembles it again.
 
 Data is only cut between its *segments*, such as the columns of a table. An array has none, so it stays one
-piece, which a worker can map. A piece may be an earlier piece with patches; see `lakeshore.wire.pieces`.
-
-Expresses data as earlier content plus patches, so that changing a few rows stores only those rows.
-
-The earlier content is found by comparing the data with the files of the same size that this machine has. It
-is then stored like any other part of the value, so it does not matter whether the store still has it. A patch
-is a packed list of ``[offset, bytes]``.
+piece, which a worker can map. A piece may be an earlier piece with patches.
 """
 
 from __future__ import annotations
@@ -213,6 +207,12 @@ def _opened(piece: Piece, open_content: Callable[[str], memoryview]) -> memoryvi
     for name in piece[1:]:
         apply_patches(open_content(name), view)
     return view
+
+
+# Expresses data as earlier content plus patches, so that changing a few rows stores only those rows. The
+# earlier content is found by comparing the data with the files of the same size that this machine has. It is
+# then stored like any other part of the value, so it does not matter whether the store still has it. A patch
+# is a packed list of ``[offset, bytes]``.
 
 
 class Folder(Protocol):

@@ -1,10 +1,4 @@
-"""Take the result of a finished job: update the notebook's objects, and the kernel's records of them.
-
-Give the notebook the inputs of an earlier job, so that the job's changes can be applied to them.
-
-The job's result refers to its inputs by number. The notebook's objects keep their numbers as far as both
-parcels number alike, and get the job's content in place. The remaining inputs are loaded as copies.
-"""
+"""Take the result of a finished job: update the notebook's objects, and the kernel's records of them."""
 
 from __future__ import annotations
 
@@ -141,6 +135,11 @@ def with_known_lines(sources: Mapping[str, CellSource]) -> dict[str, CellSource]
         pairs = zip_longest(known, source.text.split("\n"), fillvalue="")
         completed[file] = source._replace(text="\n".join(own or stored for own, stored in pairs))
     return completed
+
+
+# Give the notebook the inputs of an earlier job, so that the job's changes can be applied to them. The job's
+# result refers to its inputs by number. The notebook's objects keep their numbers as far as both parcels
+# number alike, and get the job's content in place. The remaining inputs are loaded as copies.
 
 
 def restore_inputs(earlier: Earlier, inputs: Inputs) -> list[str]:

@@ -1,15 +1,4 @@
-"""Load the variables of a job that ran in the background, in place where possible.
-
-Apply the result of a background job to the notebook's objects, as if the cell had just finished.
-
-The notebook may have moved on. Its objects are updated only if they still have the content that the job got.
-Each other variable that the job has changed is replaced as a whole, so that no object has changes of both.
-
-Match the notebook's objects to those that an earlier job got, so that its changes can be applied.
-
-A job refers to objects by number. Where the notebook's object differs, a copy of the job's input takes its
-place.
-"""
+"""Load the variables of a job that ran in the background, in place where possible."""
 
 from __future__ import annotations
 
@@ -254,6 +243,11 @@ def has_mark(held_variables: HeldVariables, name: str, marks: Collection[Mark | 
     return mark_of(held_variables, name) in marks
 
 
+# Apply the result of a background job to the notebook's objects, as if the cell had just finished. The
+# notebook may have moved on. Its objects are updated only if they still have the content that the job got.
+# Each other variable that the job has changed is replaced as a whole, so that no object has changes of both.
+
+
 class InPlace:
     """One attempt to load a finished job in place.
 
@@ -422,6 +416,10 @@ def _advanced_generators(theirs: Cell, ours: Cell, *, is_own: bool) -> set[str]:
         if was.digest != now.digest and (is_own or now.is_seeded):
             names.add(Kind.SETTING.name_for(process_settings.generator_label(module)))
     return names
+
+
+# Match the notebook's objects to those that an earlier job got, so that its changes can be applied. A job
+# refers to objects by number. Where the notebook's object differs, a copy of the job's input takes its place.
 
 
 class Numbering(NamedTuple):

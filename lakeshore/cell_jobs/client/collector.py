@@ -1,13 +1,4 @@
-"""Find the variables that a cell reads, directly or through the notebook's functions.
-
-Find the variables that a cell can change through a link, although it does not read them.
-
-In pandas 2, ``df["age"] /= 2`` also changes a variable that was assigned ``df["age"]`` earlier.
-
-Guess the variables that a cell looks up by name while it runs, and explain the lookups that have failed.
-
-A guess only decides what is sent. The job records what it has used (`lakeshore.cells.lookups`).
-"""
+"""Find the variables that a cell reads, directly or through the notebook's functions."""
 
 from __future__ import annotations
 
@@ -387,6 +378,10 @@ class Collector:
             self._want(name, limit)
 
 
+# Find the variables that a cell can change through a link, although it does not read them. In pandas 2,
+# ``df["age"] /= 2`` also changes a variable that was assigned ``df["age"]`` earlier.
+
+
 def linked_variables(probes: Collection[Probe], variables: Mapping[str, Any]) -> list[str]:
     """Return the variables that are or hold a linked part of one of the objects that probes have read."""
     of_sent = links_of(obj for probe in probes for index, obj in probe.seen.values() if index)
@@ -409,6 +404,10 @@ def _is_held_elsewhere(link: Link) -> bool:
         return True
     of_link = 1 + sum(argument is link.part for call in link.calls for argument in call.arguments)
     return sys.getrefcount(link.part) > of_link + 2  # the owner, and the argument of this call
+
+
+# Guess the variables that a cell looks up by name while it runs, and explain the lookups that have failed. A
+# guess only decides what is sent. The job records what it has used (`lakeshore.cells.lookups`).
 
 
 class Guesses:

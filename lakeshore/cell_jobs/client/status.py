@@ -1,13 +1,4 @@
-"""The status line above a cell's output, which shows the state of its job, any notes, and its curves.
-
-Show a cell's status and output in a page that was opened after the cell had started.
-
-JupyterLab and Notebook 7 send a cell's outputs, and the updates of its displays, only to the page that ran
-it. Another page has the outputs that were last saved, and the kernel can only reach the widgets among them.
-So a cell has an empty widget above its status line. Once a new page asks for that widget's state, the widget
-gets the status and the output, and hides the saved ones. The page that ran the cell drops the widget at the
-end, so a notebook that is saved from there has ordinary outputs.
-"""
+"""The status line above a cell's output, which shows the state of its job, any notes, and its curves."""
 
 from __future__ import annotations
 
@@ -290,6 +281,14 @@ class Status:
         if has_snapshots:
             buttons.append(new_button("Load variables", "Load the job's latest snapshot", load))
         display(ipywidgets.HBox(buttons))
+
+
+# Show a cell's status and output in a page that was opened after the cell had started. JupyterLab and
+# Notebook 7 send a cell's outputs, and the updates of its displays, only to the page that ran it. Another
+# page has the outputs that were last saved, and the kernel can only reach the widgets among them. So a cell
+# has an empty widget above its status line. Once a new page asks for that widget's state, the widget gets the
+# status and the output, and hides the saved ones. The page that ran the cell drops the widget at the end, so
+# a notebook that is saved from there has ordinary outputs.
 
 
 def supports_reopening(shell: Any) -> bool:

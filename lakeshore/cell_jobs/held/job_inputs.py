@@ -1,10 +1,4 @@
-"""Choose the held groups that a job gets, and describe how it uses the live objects of its worker.
-
-Hold fetched variables again, because the cell attaches to a job that got them as a held group.
-
-The cell's inputs then have the group's base, as the job's had. The job's changes therefore reach the
-notebook's objects in that base, such as a row that has a variable of its own.
-"""
+"""Choose the held groups that a job gets, and describe how it uses the live objects of its worker."""
 
 from __future__ import annotations
 
@@ -328,6 +322,11 @@ def _stored(delta: Delta, split: Split) -> StoredDelta | None:
     else:
         return None
     return stored
+
+
+# Hold fetched variables again, because the cell attaches to a job that got them as a held group. The cell's
+# inputs then have the group's base, as the job's had. The job's changes therefore reach the notebook's
+# objects in that base, such as a row that has a variable of its own.
 
 
 def hold_as_for(earlier: Cell, held_variables: HeldVariables, link: Link) -> list[Any]:

@@ -1,10 +1,4 @@
-"""Apply a finished job's changes of files to the notebook's directory, without destroying local work.
-
-Compare the rows of a local file with those of the version that a job has stored.
-
-Two versions of a table can each have rows that the other lacks: the user has edited it while a job appended,
-or jobs have appended on different machines. Neither the times nor the order of the jobs shows that.
-"""
+"""Apply a finished job's changes of files to the notebook's directory, without destroying local work."""
 
 from __future__ import annotations
 
@@ -344,6 +338,11 @@ class Delivery:
         yield from map(self._job.advice_on_rows, self._diverged)
         for why, names in names_by_reason(self._problems).items():
             yield _FAILED.format(names=some(names), why=why.removesuffix("."), id=id)
+
+
+# Compare the rows of a local file with those of the version that a job has stored. Two versions of a table
+# can each have rows that the other lacks: the user has edited it while a job appended, or jobs have appended
+# on different machines. Neither the times nor the order of the jobs shows that.
 
 
 class Coverage(NamedTuple):

@@ -1,10 +1,4 @@
-"""Give the tasks of a joblib study their keys, and decide whether a stored result is still current.
-
-Identifies a study task by a digest of everything that it sends to the worker.
-
-The digest is based on the one for a cell's variables (`Probe`). It differs because a task is serialized
-differently: a function captures its globals, and the user's own modules are sent by value.
-"""
+"""Give the tasks of a joblib study their keys, and decide whether a stored result is still current."""
 
 from __future__ import annotations
 
@@ -173,6 +167,11 @@ def _identifying(task: Task) -> tuple[Any, ...]:
     for library in TASKS.declared([package_of(getattr(fn, "__module__", ""))]):
         kwargs = {name: value for name, value in kwargs.items() if name not in library.ignored}
     return fn, settings, args, kwargs
+
+
+# Identifies a study task by a digest of everything that it sends to the worker. The digest is based on the
+# one for a cell's variables (`Probe`). It differs because a task is serialized differently: a function
+# captures its globals, and the user's own modules are sent by value.
 
 
 class Unidentified(Exception):

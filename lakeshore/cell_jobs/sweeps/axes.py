@@ -1,10 +1,4 @@
-"""The values of a sweep, and the assignments in the cell's code that they replace.
-
-Name the statements of earlier cells that belong in a swept cell.
-
-A job runs only the swept cell, so what an earlier cell has built from the value stays as it is. The kernel's
-inputs are searched by name. That only words a message, and never decides what a job runs.
-"""
+"""The values of a sweep, and the assignments in the cell's code that they replace."""
 
 from __future__ import annotations
 
@@ -379,6 +373,11 @@ def edited(text: str, edits: list[Edit]) -> str:
     for edit in sorted(edits, reverse=True):
         data = data[: offset(*edit.start)] + edit.text.encode() + data[offset(*edit.end) :]
     return data.decode()
+
+
+# Name the statements of earlier cells that belong in a swept cell. A job runs only the swept cell, so what an
+# earlier cell has built from the value stays as it is. The kernel's inputs are searched by name. That only
+# words a message, and never decides what a job runs.
 
 
 class _Statement(NamedTuple):

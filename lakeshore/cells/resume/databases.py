@@ -1,10 +1,4 @@
-"""Return a cell's databases to their state at the snapshot. Otherwise, start again or name them.
-
-Undo a lost attempt's commits to a SQLite file, provided that nobody else has committed to it.
-
-A file is copied before the cell first writes to it. After each of the cell's commits, the copy gets the
-file's time. Any other commit deletes the copy, or leaves the file with another time.
-"""
+"""Return a cell's databases to their state at the snapshot. Otherwise, start again or name them."""
 
 from __future__ import annotations
 
@@ -149,6 +143,11 @@ class Databases(Aspect):
                 "any rows that the repeated part of the cell had committed may be there twice. To prevent "
                 "that, give the table a unique key, and skip or replace existing rows"
             )
+
+
+# Undo a lost attempt's commits to a SQLite file, provided that nobody else has committed to it. A file is
+# copied before the cell first writes to it. After each of the cell's commits, the copy gets the file's time.
+# Any other commit deletes the copy, or leaves the file with another time.
 
 
 def modified_ns(path: str) -> int:

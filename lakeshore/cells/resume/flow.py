@@ -1,10 +1,4 @@
-"""Run the rewritten code of a cell: keep its iterators, choose its callees, and skip to a saved position.
-
-Decide whether a ``with`` block that is running can be continued in another process.
-
-The block's manager is pickled with the variables. Its ``__enter__`` has run before the snapshot, like any
-earlier statement, so it is not called again. That is only right if the snapshot has all that it has changed.
-"""
+"""Run the rewritten code of a cell: keep its iterators, choose its callees, and skip to a saved position."""
 
 from __future__ import annotations
 
@@ -480,6 +474,11 @@ def _is_recursive(site: Site | None, code: CodeType) -> bool:
             return True
         site = site.point.body.caller
     return False
+
+
+# Decide whether a ``with`` block that is running can be continued in another process. The block's manager is
+# pickled with the variables. Its ``__enter__`` has run before the snapshot, like any earlier statement, so it
+# is not called again. That is only right if the snapshot has all that it has changed.
 
 
 def check(manager: Any, where: str) -> None:

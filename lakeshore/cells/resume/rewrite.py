@@ -14,16 +14,6 @@ statement within a loop returns to its original form if it turns out to be too s
 
 The code of a resuming attempt also tests ``FLOW.is_skipping`` in the statements that lead to its target.
 The original nodes are never modified.
-
-Rewrite one statement, so that the cell can be saved within the calls and the loops of its expression.
-
-In outline, ``total += fit(n)["loss"]`` becomes::
-
-    HELD[1] = total
-    HELD[1] += FLOW.callee(2, fit)(n)["loss"]
-    total = HELD.pop(1)
-
-In a resuming attempt, ``FLOW.resumed_callee(2)()`` takes the place of the call, and the slots are filled.
 """
 
 from __future__ import annotations
@@ -377,6 +367,16 @@ def _releasing(slots: list[Slot], statements: list[ast.stmt], like: ast.AST) -> 
     # After a `finally` block, the frame would point at that block instead of the line that has raised.
     release = flow_call("releasing", *(ast.Constant(slot.key) for slot in slots))
     return at(like, ast.With([ast.withitem(release)], statements))
+
+
+# Rewrite one statement, so that the cell can be saved within the calls and the loops of its expression. In
+# outline, ``total += fit(n)["loss"]`` becomes::
+#
+#     HELD[1] = total
+#     HELD[1] += FLOW.callee(2, fit)(n)["loss"]
+#     total = HELD.pop(1)
+#
+# In a resuming attempt, ``FLOW.resumed_callee(2)()`` takes the place of the call, and the slots are filled.
 
 
 class Block(NamedTuple):

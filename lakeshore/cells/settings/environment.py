@@ -2,11 +2,6 @@
 
 Possible credentials, and the environment that the kernel started with, are written to a file outside the
 store that only this user can read. A worker on the same machine reads the file and removes it after the job.
-
-The file through which a worker on this machine gets the variables that a call does not store.
-
-One file serves all calls that a notebook submits with the same environment, so no job removes it. The
-notebook does when it exits, or a later one after a week, once no job or schedule of the plane can need it.
 """
 
 from __future__ import annotations
@@ -168,6 +163,11 @@ def discard(id: str, *, may_be_requeued: bool = False) -> None:
         private = json.loads(path.read_bytes())["private"] if may_be_requeued else {}
         path.unlink()
         add_private(id, {name: text for name, text in private.items() if name.endswith(OF_VARIABLE)})
+
+
+# The file through which a worker on this machine gets the variables that a call does not store. One file
+# serves all calls that a notebook submits with the same environment, so no job removes it. The notebook does
+# when it exits, or a later one after a week, once no job or schedule of the plane can need it.
 
 
 class Content(TypedDict):

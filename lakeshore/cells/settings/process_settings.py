@@ -3,11 +3,6 @@
 A setting is only read if its library is already loaded. Settings are sent to the job and back to the kernel.
 This module has those of Python itself, and integrations add theirs to `base.SETTINGS`.
 What the user's statements have changed in any other library is a setting too: see `lakeshore.cells.set_up`.
-
-Carries the values of an experiment's configuration, which a library keeps for the whole process.
-
-A job must never run with a default in place of such a value. One that cannot be stored therefore arrives as
-`WITHHELD`, and the integration raises `refusal` when the job reads it.
 """
 
 from __future__ import annotations
@@ -228,6 +223,11 @@ def take_notes(here: str, there: str) -> list[str]:
     ]
     _errors.clear()
     return notes
+
+
+# Carries the values of an experiment's configuration, which a library keeps for the whole process. A job must
+# never run with a default in place of such a value. One that cannot be stored therefore arrives as
+# `WITHHELD`, and the integration raises `refusal` when the job reads it.
 
 
 def stored(name: str, value: object) -> Stored:

@@ -4,11 +4,6 @@ Without copy-on-write, a table is pickled with its own arrays, so they are share
 A column also has a link to its frame, which it updates when it gets new values, and ``frame[label]`` returns
 the same column until the frame's *item cache* is cleared.
 See https://pandas.pydata.org/pandas-docs/version/2.2/user_guide/indexing.html#returning-a-view-versus-a-copy
-
-Copy and reduce a table whose class may be a subclass for which pandas has no instructions.
-
-pandas copies such a subclass as a plain table, and pickles none of its attributes:
-https://pandas.pydata.org/docs/development/extending.html#subclassing-pandas-data-structures
 """
 
 from __future__ import annotations
@@ -188,6 +183,11 @@ def _layout_of(array: Any) -> tuple[Any, ...]:
 
 COLUMNS: Final = Linking(_links_of_column, _unlink_column, _preserve_column)
 FRAMES: Final = Linking(_links_of_frame, _unlink_frame, _preserve_frame)
+
+
+# Copy and reduce a table whose class may be a subclass for which pandas has no instructions. pandas copies
+# such a subclass as a plain table, and pickles none of its attributes:
+# https://pandas.pydata.org/docs/development/extending.html#subclassing-pandas-data-structures
 
 
 def _base_if_bare(table: Any) -> Any:

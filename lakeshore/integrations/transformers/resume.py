@@ -3,14 +3,6 @@
 A resumed call gets ``resume_from_checkpoint``, with a folder that only tells the trainer its step. Trainer's
 own files would not be exact: they lack the running loss, the state of most callbacks, and the batch that was
 read ahead. The snapshot has all of that, and puts it back when the loop arrives at the step.
-
-Read and set the position of Trainer's loop, which it keeps in local variables.
-
-The position cannot be computed from the step, because the versions count differently. Before 4.52, the number
-of steps in an epoch is rounded down, although the loop makes the incomplete one. After a checkpoint within
-an epoch, older versions count the batches (before 4.57) and the updates (before 5.3) from zero again.
-Version 4.46 also counts the batches across epochs. See
-https://github.com/huggingface/transformers/blob/v4.47.1/src/transformers/trainer.py
 """
 
 from __future__ import annotations
@@ -410,6 +402,14 @@ def _is_connected(callback: object) -> bool:
 
 
 add_training("transformers.trainer", TransformersTraining)
+
+
+# Read and set the position of Trainer's loop, which it keeps in local variables. The position cannot be
+# computed from the step, because the versions count differently. Before 4.52, the number of steps in an epoch
+# is rounded down, although the loop makes the incomplete one. After a checkpoint within an epoch, older
+# versions count the batches (before 4.57) and the updates (before 5.3) from zero again. Version 4.46 also
+# counts the batches across epochs. See
+# https://github.com/huggingface/transformers/blob/v4.47.1/src/transformers/trainer.py
 
 
 def _frame() -> FrameType | None:

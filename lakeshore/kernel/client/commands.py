@@ -1,10 +1,4 @@
-"""The commands of ``lakeshore kernel``. They raise `ValueError` for an argument that names nothing.
-
-Put the stored runs into a copy of their notebook.
-
-A run belongs to the cell with its id. Only if the front end or the file has no lasting ids, the cell is found
-by its code and its place. A run that may belong to several cells goes into none of them, and is appended.
-"""
+"""The commands of ``lakeshore kernel``. They raise `ValueError` for an argument that names nothing."""
 
 from __future__ import annotations
 
@@ -319,6 +313,11 @@ def export(record: KernelRecord, to: str | None) -> Path:
     except OSError as error:
         raise ValueError(f"cannot write {target} ({error.strerror}). Pass another path to --to.") from None
     return target
+
+
+# Put the stored runs into a copy of their notebook. A run belongs to the cell with its id. Only if the front
+# end or the file has no lasting ids, the cell is found by its code and its place. A run that may belong to
+# several cells goes into none of them, and is appended.
 
 
 class _Place(NamedTuple):

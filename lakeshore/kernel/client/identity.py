@@ -2,12 +2,6 @@
 
 A path is no identity: ``Untitled.ipynb`` is used again and again, and notebooks are renamed and copied. A
 kernel belongs to a notebook that is the same file, and that also has cells which the kernel has run.
-
-Let notebooks and shells share a kernel, which only one relay can have at a time.
-
-A command in a shell uses the relay that has the kernel. If there is none, the command starts a `ShellRelay`,
-which gives way to any notebook. Whoever holds the lock of a record on behalf of a shell also holds the *shell
-lock*, so a notebook can tell a kernel that it may ask for from one that another notebook has.
 """
 
 from __future__ import annotations
@@ -167,6 +161,12 @@ def _is_being_exported(path: str) -> bool:
 def is_of_program(request: Message) -> bool:
     """Return whether a request comes from a program, such as nbclient or a coding agent."""
     return "cellId" not in request.read("metadata") and not request.content.get("allow_stdin")
+
+
+# Let notebooks and shells share a kernel, which only one relay can have at a time. A command in a shell uses
+# the relay that has the kernel. If there is none, the command starts a `ShellRelay`, which gives way to any
+# notebook. Whoever holds the lock of a record on behalf of a shell also holds the *shell lock*, so a notebook
+# can tell a kernel that it may ask for from one that another notebook has.
 
 
 def relay_link(record: KernelRecord) -> Path:

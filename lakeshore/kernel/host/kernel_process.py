@@ -1,15 +1,4 @@
-"""`KernelProcess`: one ipykernel, as its keeper sees it.
-
-`Variables`: the environment of a kernel's processes.
-
-A relay gives its `KernelVariables` to the agent with each job, and to the keeper with each connection. Both
-keep them in memory only, and the keeper hands them back, in case the agent has been replaced meanwhile.
-
-The virtual environment of one kernel on a host. It is a thin layer on the copy that notebooks share.
-
-pip sees the shared packages, but only ever changes this layer. The agent starts the workers for the kernel's
-jobs in it, so it has the files that `lakeshore.agent.assemble` gives a copy.
-"""
+"""`KernelProcess`: one ipykernel, as its keeper sees it."""
 
 from __future__ import annotations
 
@@ -296,6 +285,11 @@ def redacted(text: str, variables: Mapping[str, str]) -> str:
     return credentials.redacted(text)
 
 
+# `Variables`: the environment of a kernel's processes. A relay gives its `KernelVariables` to the agent with
+# each job, and to the keeper with each connection. Both keep them in memory only, and the keeper hands them
+# back, in case the agent has been replaced meanwhile.
+
+
 class Variables:
     """The worker's variables, with those of the latest relay. `fetch` and `hand_back` block."""
 
@@ -368,6 +362,11 @@ class Variables:
         # Sets of strings then have the same order in all processes that load these saves.
         seed = {"PYTHONHASHSEED": str(zlib.crc32(origin_of(saves).encode()))}
         return seed | {name: value for name, value in variables.items() if value is not None}
+
+
+# The virtual environment of one kernel on a host. It is a thin layer on the copy that notebooks share. pip
+# sees the shared packages, but only ever changes this layer. The agent starts the workers for the kernel's
+# jobs in it, so it has the files that `lakeshore.agent.assemble` gives a copy.
 
 
 def activate(options: KernelOptions, variables: dict[str, str]) -> str:

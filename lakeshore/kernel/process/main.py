@@ -1,11 +1,4 @@
-"""The entry point of the ipykernel's process.
-
-Let the keeper see all that a starting process writes, even just before a crash.
-
-ipykernel replaces `sys.stdout` and `sys.stderr` by buffers, and their descriptors by pipes that its own
-threads empty. A process that dies takes their content along. Only a start that follows a failed one is
-watched, because a program that is started meanwhile keeps writing to the keeper instead of the notebook.
-"""
+"""The entry point of the ipykernel's process."""
 
 from __future__ import annotations
 
@@ -73,6 +66,12 @@ def redirect_magics(shell: Any) -> None:
 def _run_in(programs: Path, magic: Callable[[str], None], line: str) -> None:
     with replaced(sys, prefix=str(programs.parent), executable=str(programs / "python")):
         magic(line)
+
+
+# Let the keeper see all that a starting process writes, even just before a crash. ipykernel replaces
+# `sys.stdout` and `sys.stderr` by buffers, and their descriptors by pipes that its own threads empty. A
+# process that dies takes their content along. Only a start that follows a failed one is watched, because a
+# program that is started meanwhile keeps writing to the keeper instead of the notebook.
 
 
 def watch_start(app: Any, until_ready: contextlib.ExitStack) -> None:

@@ -1,10 +1,4 @@
-"""Pickle all values of a kernel, apart from those that hold a secret or that crash the process.
-
-Recognize the small values that have not changed since the last save, so that their pickles can be reused.
-
-A notebook collects hundreds of numbers, short lists and functions during a day. Each takes two picklers,
-which cost far more than its bytes, and a cell may be waiting for the save.
-"""
+"""Pickle all values of a kernel, apart from those that hold a secret or that crash the process."""
 
 from __future__ import annotations
 
@@ -316,6 +310,11 @@ class WholePacker(Packer):
 
 def _rank_of(probe: Probe | KnownProbe) -> int:
     return probe.rank if isinstance(probe, KnownProbe) else len(probe.seen)
+
+
+# Recognize the small values that have not changed since the last save, so that their pickles can be reused. A
+# notebook collects hundreds of numbers, short lists and functions during a day. Each takes two picklers,
+# which cost far more than its bytes, and a cell may be waiting for the save.
 
 
 def identities(objects: Iterable[object]) -> list[int]:

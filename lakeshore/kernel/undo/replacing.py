@@ -1,14 +1,4 @@
-"""`Replacement`: load the values in which an earlier save differs from the running process.
-
-Keep `backward` from silently giving its gradients to the tensors that an undo has replaced.
-
-No save has an autograd graph, but most graphs are never used, so an undo neither refuses nor warns for them.
-Only a later `backward` fails: at a restored tensor that lacks its graph, or at a replaced one.
-
-Find the mutable objects that saved values share with unsaved ones.
-
-An undo gives a variable new objects. An unsaved *holder* would keep the old ones, and go on changing those.
-"""
+"""`Replacement`: load the values in which an earlier save differs from the running process."""
 
 from __future__ import annotations
 
@@ -328,6 +318,11 @@ def changed(wanted: dict[str, Value], present: dict[str, Value]) -> dict[str, Va
     return found
 
 
+# Keep `backward` from silently giving its gradients to the tensors that an undo has replaced. No save has an
+# autograd graph, but most graphs are never used, so an undo neither refuses nor warns for them. Only a later
+# `backward` fails: at a restored tensor that lacks its graph, or at a replaced one.
+
+
 def missing_without_graphs(head: Head) -> dict[str, str]:
     """Return what a save lacks, apart from autograd graphs."""
     return {subject: why for subject, why in head.save.missing.items() if not subject.startswith(GRAPH)}
@@ -344,6 +339,10 @@ def guard_graphs(image: Image, present: Head | None, replaced: Collection[str]) 
         leaving = (obj for name in names.intersection(replaced) for obj in packer.objects_of(name))
         objects = [obj for obj in leaving if id(obj) not in kept]
     return [revoke for guard_tensors in GUARDS.active() for revoke in guard_tensors(objects)]
+
+
+# Find the mutable objects that saved values share with unsaved ones. An undo gives a variable new objects. An
+# unsaved *holder* would keep the old ones, and go on changing those.
 
 
 class Ties(NamedTuple):

@@ -1,10 +1,4 @@
-"""Rewrite a printed line with an unusual order, such as ``loss: 0.4 train 0.5 val``, for the parser.
-
-Reads values that precede their names, as in ``0.9 loss 0.2 accuracy``.
-
-In the middle of such a line, each number is between two names. Only its ends tell the order: the first number
-has no name before it, and the last name has no number after it.
-"""
+"""Rewrite a printed line with an unusual order, such as ``loss: 0.4 train 0.5 val``, for the parser."""
 
 from __future__ import annotations
 
@@ -86,6 +80,11 @@ _UNIT: Final = re.compile(
 _DURATION: Final = re.compile(r"\0(?: ?(?:m?s|secs?|seconds|min)\b|:\0)")
 _OWN_VALUE: Final = re.compile(r"[:=~\0]|[-?]+ *$|[.\u2212][\d\0]|[(\[]\0[,\] ]")
 """Matches the value after a name, even one that cannot be read."""
+
+
+# Reads values that precede their names, as in ``0.9 loss 0.2 accuracy``. In the middle of such a line, each
+# number is between two names. Only its ends tell the order: the first number has no name before it, and the
+# last name has no number after it.
 
 
 def value_first_edits(text: str, integers: Container[int]) -> Iterator[Edit]:

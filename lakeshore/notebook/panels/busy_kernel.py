@@ -6,11 +6,6 @@ in a separate thread. This module answers from there, and passes each request on
 
 A page asks for the state of all widgets at once. If it has not processed the answer within four seconds, it
 lists the widgets and asks each of them: see ``_loadFromKernel`` in ipywidgets' ``manager-base.ts``.
-
-Answer the JupyterLab extension, which asks for the panels that a notebook shows in an outdated state.
-
-A page finds our comm with a ``comm_info_request``, which any kernel answers without an error. The comm is
-never opened, because other front ends would warn about its target. ``protocol.d.ts`` describes the messages.
 """
 
 from __future__ import annotations
@@ -108,6 +103,12 @@ def _answer(kernel: Any, frames: list[Any]) -> None:
         state, paths, buffers = widget._remove_buffers(widget._instances[content["comm_id"]].get_state())
         update = {"method": "update", "state": state, "buffer_paths": paths}
         session.send(kernel.iopub_socket, "comm_msg", content | {"data": update}, message, buffers=buffers)
+
+
+# Answer the JupyterLab extension, which asks for the panels that a notebook shows in an outdated state. A
+# page finds our comm with a ``comm_info_request``, which any kernel answers without an error. The comm is
+# never opened, because other front ends would warn about its target. ``protocol.d.ts`` describes the
+# messages.
 
 
 class Wanted(NamedTuple):

@@ -4,10 +4,6 @@
 - If Jupyter's renderers may draw the job's displays, and any display is more than an image, the displays
   become outputs of the cell, below the panel.
 - Otherwise they appear in the panel, after sanitizing.
-
-The images that a job has displayed, or has yielded under one key.
-
-A series keeps only a sample of its images. It reads any other image from the journal when the user asks.
 """
 
 from __future__ import annotations
@@ -347,6 +343,10 @@ def _is_plain(data: Mapping[str, Any]) -> bool:
 
 def _is_only_image(data: Mapping[str, Any]) -> bool:
     return _is_plain(data) and any(mime in data for mime in IMAGES)
+
+
+# The images that a job has displayed, or has yielded under one key. A series keeps only a sample of its
+# images. It reads any other image from the journal when the user asks.
 
 
 class Place(NamedTuple):

@@ -2,11 +2,6 @@
 
 The UI thread owns every widget: once a widget is displayed, no other thread changes it. The thread runs in an
 empty context, so that widget messages are attributed to whichever cell is running.
-
-The outputs below a panel, in which Jupyter's own renderers draw a job's displays.
-
-A kernel cannot remove one output of a cell. An output that is no longer needed therefore becomes blank, and
-the next display takes its place.
 """
 
 from __future__ import annotations
@@ -548,6 +543,11 @@ def page_surface() -> Surface:
     except ImportError:
         return ReplacedSurface()
     return WidgetSurface(lakeshore_widgets)
+
+
+# The outputs below a panel, in which Jupyter's own renderers draw a job's displays. A kernel cannot remove
+# one output of a cell. An output that is no longer needed therefore becomes blank, and the next display takes
+# its place.
 
 
 class CellOutputs:

@@ -1,10 +1,6 @@
 """Render images as ``<img src="data:...">``. Like all values, images are untrusted and are checked first.
 
 The element declares the image's size, so that the layout does not shift while the browser decodes the image.
-
-Render a series of images as one image with a slider.
-
-The slider of a record needs no kernel. Where its script is removed, the last image remains.
 """
 
 from __future__ import annotations
@@ -148,6 +144,10 @@ def dimensions(raw: bytes) -> tuple[int, int] | None:
                 return big(at + 7, 2), big(at + 5, 2)
             at += 2 + max(2, big(at + 2, 2))
     return None
+
+
+# Render a series of images as one image with a slider. The slider of a record needs no kernel. Where its
+# script is removed, the last image remains.
 
 
 class Slide(NamedTuple):

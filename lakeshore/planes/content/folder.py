@@ -6,22 +6,6 @@ Where there are no locks, as on Windows, a writer moves that file to a name of i
 
 A file with the wrong size or bytes is never deleted for that reason, because it may still be being copied
 here. It only counts as absent, so the next writer of its content replaces it.
-
-Repair the content files that lakeshore 0.4.0 stored without their last byte on Windows.
-
-That version flushed each file in text mode, which removes a final Ctrl-Z. See `lakeshore.base.posix.opened`.
-
-Let the processes of a machine share one verification of a content file.
-
-The process that writes a file verifies it, and then sets its modification time to the present, with a
-checksum in the digits below a millisecond. That needs no space, and any later change to the file breaks it. A
-copy of the file, another machine, a reboot and a file system with coarser times all see no valid seal.
-
-Keep a download cache within its size limit and within the free space of its disk.
-
-Listing a large cache takes longer than a download. Each process therefore adds its own downloads to the size
-that it last found, and lists the cache again only if it may have to evict files, or has added a twentieth of
-what the cache may hold. That bounds the error that the downloads of other processes cause.
 """
 
 from __future__ import annotations
@@ -457,6 +441,10 @@ def _map(descriptor: int, length: int) -> memoryview:
     return memoryview(memory).cast("B")
 
 
+# Repair the content files that lakeshore 0.4.0 stored without their last byte on Windows. That version
+# flushed each file in text mode, which removes a final Ctrl-Z. See `lakeshore.base.posix.opened`.
+
+
 def restore_last_byte(path: Path) -> None:
     """Add a Ctrl-Z to a content file, if the hash in its name proves that nothing else is wrong."""
     size = size_of(path.name)
@@ -469,6 +457,12 @@ def restore_last_byte(path: Path) -> None:
         digest.update(_CTRL_Z)
         if f"{digest.hexdigest()}-{size}" == path.name:
             file.write(_CTRL_Z)  # at a fixed offset, since another process may be repairing the file too
+
+
+# Let the processes of a machine share one verification of a content file. The process that writes a file
+# verifies it, and then sets its modification time to the present, with a checksum in the digits below a
+# millisecond. That needs no space, and any later change to the file breaks it. A copy of the file, another
+# machine, a reboot and a file system with coarser times all see no valid seal.
 
 
 def seal(path: Path) -> None:
@@ -491,6 +485,12 @@ def is_sealed(path: Path, found: os.stat_result, within: float) -> bool:
 def _checksum(path: Path, found: os.stat_result) -> int:
     """Return a number of nanoseconds below a millisecond. It is never 0, which coarse clocks always give."""
     return 1 + zlib.crc32(f"{_boot_id()} {found.st_ino} {path.name}".encode()) % (_MILLISECOND_NS - 1)
+
+
+# Keep a download cache within its size limit and within the free space of its disk. Listing a large cache
+# takes longer than a download. Each process therefore adds its own downloads to the size that it last found,
+# and lists the cache again only if it may have to evict files, or has added a twentieth of what the cache may
+# hold. That bounds the error that the downloads of other processes cause.
 
 
 class CachedFile(NamedTuple):

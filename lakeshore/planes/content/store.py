@@ -4,10 +4,6 @@ Content is kept as long as something uses it. A writer first records its use wit
 missing data, and only then commits the job, frame or result that refers to it. A prune therefore cannot
 remove the content in between, and no row refers to content that is not on disk. Every reader verifies the
 bytes against the hash in their name.
-
-Copy content into this machine's cache while it is uploaded.
-
-Workers on this machine then need no download, and a later version of an array can be compared with it.
 """
 
 from __future__ import annotations
@@ -332,6 +328,10 @@ def _temporary_cache() -> Path:
         f"cannot create a cache directory in LAKESHORE_HOME or at {root}. Set LAKESHORE_CACHE to a writable "
         "directory."
     )
+
+
+# Copy content into this machine's cache while it is uploaded. Workers on this machine then need no download,
+# and a later version of an array can be compared with it.
 
 
 class _Abandoned(Exception):

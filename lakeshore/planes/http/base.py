@@ -1,16 +1,4 @@
-"""What all parts of `HttpDispatch` share: the client, and how a request is sent.
-
-Track the next sequence number (seq) of each journal that this process appends to over HTTP.
-
-The control plane assigns seqs, so an append whose response was lost cannot simply be retried. While this
-process holds the claim, it is the journal's only writer. It can therefore retry with the seqs that the first
-attempt would have received, which makes the retry idempotent.
-
-Support for legacy control planes, which predate the `Lakeshore-Protocol` header.
-
-`HttpDispatch` uses only the current protocol. Once a control plane has responded without the header,
-`LegacyProtocol` translates each request that the control plane would not understand, and its response.
-"""
+"""What all parts of `HttpDispatch` share: the client, and how a request is sent."""
 
 from __future__ import annotations
 
@@ -100,6 +88,12 @@ def poll_pause(responses: int, left: float, poll: float | None = None) -> float:
     return min(poll or 1.0, 0.02 * 2.0 ** min(responses, 6), left)
 
 
+# Track the next sequence number (seq) of each journal that this process appends to over HTTP. The control
+# plane assigns seqs, so an append whose response was lost cannot simply be retried. While this process holds
+# the claim, it is the journal's only writer. It can therefore retry with the seqs that the first attempt
+# would have received, which makes the retry idempotent.
+
+
 @dataclass(slots=True)
 class FrameCounter:
     """The position in one journal. Hold `lock` during an append, so that seqs are assigned in order.
@@ -169,6 +163,11 @@ class FrameCounters:
         with self._lock:
             for suffix in ("", *SIBLINGS):
                 self._counters.pop(inv_id + suffix, None)
+
+
+# Support for legacy control planes, which predate the `Lakeshore-Protocol` header. `HttpDispatch` uses only
+# the current protocol. Once a control plane has responded without the header, `LegacyProtocol` translates
+# each request that the control plane would not understand, and its response.
 
 
 def needs_translation(route: Route, body: Mapping[str, Any]) -> bool:

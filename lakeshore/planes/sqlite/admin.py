@@ -2,16 +2,6 @@
 
 A backup is a consistent snapshot that is taken while other processes keep writing. It is written under a
 temporary name next to the target, and renamed once it has been verified.
-
-The hidden file to which a backup is written until it is complete.
-
-A running backup locks a second file, so that a later backup can recognize the draft of one that was killed.
-The draft itself cannot be used for that, because on macOS and NFS the lock would conflict with SQLite's.
-
-Store the content of a SQLite plane as rows in its backup, so that the backup is a single file.
-
-A prune or a newer checkpoint may delete a file that the snapshot needs. The files are therefore opened right
-after the snapshot is taken, which keeps them readable. If a file is missing anyway, the backup starts over.
 """
 
 from __future__ import annotations
@@ -431,6 +421,11 @@ def _notifier(folder: Path) -> Finding:
     return Finding(_PIPES, "ok", f"{total} in use; none left behind by killed processes")
 
 
+# The hidden file to which a backup is written until it is complete. A running backup locks a second file, so
+# that a later backup can recognize the draft of one that was killed. The draft itself cannot be used for
+# that, because on macOS and NFS the lock would conflict with SQLite's.
+
+
 @contextlib.contextmanager
 def draft_of(target: Path) -> Iterator[Path]:
     """Remove the abandoned drafts next to `target`, and yield the path of a new one until the block ends."""
@@ -453,6 +448,11 @@ def draft_of(target: Path) -> Iterator[Path]:
 def _remove(draft: Path) -> None:
     for suffix in "-journal", "-wal", "-shm", "", _LOCK:
         Path(f"{draft}{suffix}").unlink(missing_ok=True)
+
+
+# Store the content of a SQLite plane as rows in its backup, so that the backup is a single file. A prune or a
+# newer checkpoint may delete a file that the snapshot needs. The files are therefore opened right after the
+# snapshot is taken, which keeps them readable. If a file is missing anyway, the backup starts over.
 
 
 class SqliteStore(Protocol):

@@ -1,10 +1,4 @@
-"""A SQLite connection of a plane: its settings, statements, WAL checkpoints and errors.
-
-Disk space that a SQLite plane sets aside, so that jobs can be deleted when the disk is full.
-
-Deleting a row first needs space in the WAL, and emptying the WAL may first need space in the database file.
-Even opening the database needs space, for its -shm file.
-"""
+"""A SQLite connection of a plane: its settings, statements, WAL checkpoints and errors."""
 
 from __future__ import annotations
 
@@ -377,6 +371,11 @@ def advice_for(path: Path | None, *, full: bool) -> str:
     if path is not None and path == settings.read().database:
         advice += ", or set LAKESHORE_HOME to another local directory"
     return f"{advice}. No committed data was lost."
+
+
+# Disk space that a SQLite plane sets aside, so that jobs can be deleted when the disk is full. Deleting a row
+# first needs space in the WAL, and emptying the WAL may first need space in the database file. Even opening
+# the database needs space, for its -shm file.
 
 
 class Reserve:

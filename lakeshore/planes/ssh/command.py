@@ -3,12 +3,6 @@
 All scripts share one login through ssh's connection sharing
 (https://man.openbsd.org/ssh_config#ControlMaster). No option that affects authentication or host key checks
 is changed.
-
-`SharedLogin`: how the processes of this machine take turns with one login to a host.
-
-ssh silently logs in again if the first login has not finished yet, or already has sshd's ``MaxSessions``,
-which is 10 by default (https://man.openbsd.org/sshd_config#MaxSessions). Lock files prevent both. Scripts use
-at most seven sessions, and the `lakeshore.planes.ssh.hub` uses one for all further scripts that keep running.
 """
 
 from __future__ import annotations
@@ -352,6 +346,12 @@ class Session:
             self._process.wait()
         with contextlib.suppress(ConnectionError):
             self._files.close()
+
+
+# `SharedLogin`: how the processes of this machine take turns with one login to a host. ssh silently logs in
+# again if the first login has not finished yet, or already has sshd's ``MaxSessions``, which is 10 by default
+# (https://man.openbsd.org/sshd_config#MaxSessions). Lock files prevent both. Scripts use at most seven
+# sessions, and the `lakeshore.planes.ssh.hub` uses one for all further scripts that keep running.
 
 
 @dataclass(frozen=True)

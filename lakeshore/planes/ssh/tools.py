@@ -1,11 +1,4 @@
-"""Get uv and a Python of this minor version onto a host, with or without internet access there.
-
-Find out what ``--python`` names on a host: an interpreter, or a wrapper that starts one.
-
-A wrapper may load a module or enter a container. Each worker is started through it, and the worker's
-descendants, which include kernels, are then inside it too. The agent stays outside with a Python of its own,
-so that it can call ``sbatch``.
-"""
+"""Get uv and a Python of this minor version onto a host, with or without internet access there."""
 
 from __future__ import annotations
 
@@ -259,6 +252,12 @@ def _this_python(host: Host, folder: Path) -> Files:
     (folder / "python").write_bytes(dynamic + data[len(dynamic) :])
     (folder / "python").chmod(0o755)
     return files | {f"bin/python{PYTHON}": folder / "python"}
+
+
+# Find out what ``--python`` names on a host: an interpreter, or a wrapper that starts one. A wrapper may load
+# a module or enter a container. Each worker is started through it, and the worker's descendants, which
+# include kernels, are then inside it too. The agent stays outside with a Python of its own, so that it can
+# call ``sbatch``.
 
 
 class Interpreter(NamedTuple):

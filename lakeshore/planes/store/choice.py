@@ -1,24 +1,7 @@
 """Which row a claim takes: the next one in the queue's order that its worker does not leave for others.
 
-A worker leaves a job for the worker that holds its notebook (`affinity`), for the workers of its owner
+A worker leaves a job for the worker that holds its notebook, for the workers of its owner
 (`division`), for a worker that suits the job better (`inventories`), or for a newer release.
-
-The claim order "fair", in which the owners of a queue's jobs take turns.
-
-1. The highest priority goes first. Within it, a job whose lease has expired is next, since it had its turn.
-2. Then comes the owner with the fewest running jobs in the queue, and then the one served least recently.
-3. Each owner's jobs start oldest first. All jobs without an owner count as those of one owner.
-
-The index ``ready_by_owner`` leaves out the rows whose owner is NULL, so queues without owners do not pay for
-it. A job without an owner gets the empty owner instead if it is submitted behind a job that has an owner.
-Any other such job is found at the head of the queue.
-
-Which jobs a claim leaves for other workers, so that notebooks keep their processes.
-
-- A cell is left for the holder of its kernel's process. Another worker may take it if that holder is busy,
-  unless the cell needs objects that exist only there.
-- A holder leaves all other jobs for a free worker that holds nothing. It does so only for a few seconds,
-  because that worker may have died, or may fail to start.
 """
 
 from __future__ import annotations
@@ -311,6 +294,17 @@ class JobVersions:
         return version
 
 
+# The claim order "fair", in which the owners of a queue's jobs take turns.
+#
+# 1. The highest priority goes first. Within it, a job whose lease has expired is next, since it had its turn.
+# 2. Then comes the owner with the fewest running jobs in the queue, and then the one served least recently.
+# 3. Each owner's jobs start oldest first. All jobs without an owner count as those of one owner.
+#
+# The index ``ready_by_owner`` leaves out the rows whose owner is NULL, so queues without owners do not pay
+# for it. A job without an owner gets the empty owner instead if it is submitted behind a job that has an
+# owner. Any other such job is found at the head of the queue.
+
+
 def next_in_turn(tx: Transaction, params: dict[str, Any]) -> int | None:
     """Return the row to claim, locked until the commit."""
     tx.rows("promote", params)
@@ -339,6 +333,14 @@ def _jobs_of(tx: Transaction, params: dict[str, Any], owner: Row, n: int) -> lis
         return tx.rows("offered_oldest", {**params, "n": 1, "skipped": 0})
     wanted = {"owner": owner.owned_by, "priority": owner.priority, "n": n, "skipped": 0}
     return tx.rows("offered_of_owner", params | wanted)
+
+
+# Which jobs a claim leaves for other workers, so that notebooks keep their processes.
+#
+# - A cell is left for the holder of its kernel's process. Another worker may take it if that holder is busy,
+#   unless the cell needs objects that exist only there.
+# - A holder leaves all other jobs for a free worker that holds nothing. It does so only for a few seconds,
+#   because that worker may have died, or may fail to start.
 
 
 class _Job(NamedTuple):

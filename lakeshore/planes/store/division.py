@@ -5,11 +5,6 @@
   jobs that are tied to them; see `lakeshore.planes.own_jobs`.
 - Exclusive workers ask for a job whenever their GPU is free, in no particular order. In the fair order, such
   a worker therefore gets nothing while an owner's turn comes first whose worker waits for the same GPU.
-
-Which member has started which worker. Each record is an empty journal in `RESERVED`.
-
-A server writes the record with the presence of a member's worker. Its ``stem`` is the member's name. Another
-record marks the worker's queue, so that the claims in other queues need only one lookup.
 """
 
 from __future__ import annotations
@@ -210,6 +205,11 @@ class Division:
     def _jobs_of(self, owner: str, priority: float, n: int) -> list[Row]:
         wanted = {"owner": owner, "priority": priority, "n": n, "skipped": 0}
         return self.tx.rows("offered_of_owner", self.params | wanted)
+
+
+# Which member has started which worker. Each record is an empty journal in `RESERVED`. A server writes the
+# record with the presence of a member's worker. Its ``stem`` is the member's name. Another record marks the
+# worker's queue, so that the claims in other queues need only one lookup.
 
 
 class _Known(NamedTuple):

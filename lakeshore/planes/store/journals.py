@@ -1,17 +1,4 @@
-"""The store's methods for journals and checkpoints.
-
-The latest checkpoint of a job: frames in a separate journal, and the position of the job's values.
-
-Reading that journal from the start returns the latest complete checkpoint. Its last frame is a marker with
-these numbers:
-
-- ``first`` and ``last``: the range of seqs in the job's main journal at the time of the checkpoint.
-- ``losses``: how many workers the job had lost by then.
-- ``reached``: the highest seq of a value that `cut_back` has deleted. A reader may have seen that value, so a
-  job that restarts from the beginning continues above this seq.
-
-Markers written by earlier releases have only ``first`` and ``last``.
-"""
+"""The store's methods for journals and checkpoints."""
 
 from __future__ import annotations
 
@@ -219,6 +206,18 @@ class JournalStore(StoreWithContent):
         if not keep_last and use["owner"] != journal and self._read(lambda tx: tx.rows("used_by", use)):
             self.content_store.release(Use("checkpoint", use["owner"]))
         return n_dropped
+
+
+# The latest checkpoint of a job: frames in a separate journal, and the position of the job's values. Reading
+# that journal from the start returns the latest complete checkpoint. Its last frame is a marker with these
+# numbers:
+#
+# - ``first`` and ``last``: the range of seqs in the job's main journal at the time of the checkpoint.
+# - ``losses``: how many workers the job had lost by then.
+# - ``reached``: the highest seq of a value that `cut_back` has deleted. A reader may have seen that value, so
+#   a job that restarts from the beginning continues above this seq.
+#
+# Markers written by earlier releases have only ``first`` and ``last``.
 
 
 def is_sync_due(ns: str, id: str) -> bool:

@@ -1,12 +1,4 @@
-"""Claims in a queue that is paused, or has a limit on its concurrency, its rate or a job's name.
-
-Claims in a queue that has limits on job names.
-
-A job's name is stored in its envelope. Only claims in such a queue read it, so submits and other queues are
-not slowed down. If a job is next while its name is at a limit, the job is *held*: it stays queued, but leaves
-the index of ready rows, so later claims do not have to skip it. Every write in this module happens while the
-queue's row of limits is locked.
-"""
+"""Claims in a queue that is paused, or has a limit on its concurrency, its rate or a job's name."""
 
 from __future__ import annotations
 
@@ -112,6 +104,12 @@ def due_in(tx: Transaction, params: dict[str, Any], seconds: float) -> float:
     if limited.has_names:
         seconds = min(seconds, due_by_name(tx, params))
     return float(max(seconds, (limited.next_at or 0.0) - params["now"]))
+
+
+# Claims in a queue that has limits on job names. A job's name is stored in its envelope. Only claims in such
+# a queue read it, so submits and other queues are not slowed down. If a job is next while its name is at a
+# limit, the job is *held*: it stays queued, but leaves the index of ready rows, so later claims do not have
+# to skip it. Every write in this module happens while the queue's row of limits is locked.
 
 
 @dataclass(slots=True)

@@ -1,10 +1,4 @@
-"""The store's methods for the rules that decide when jobs start: dependencies, limits and schedules.
-
-Dependencies between jobs: start a job when its dependencies succeed, and fail it when one does not.
-
-A waiting job is queued with a `not_before` in the year 10000, so claims do not need to know about
-dependencies. Everything here runs in the transaction of the submit or the completion that causes it.
-"""
+"""The store's methods for the rules that decide when jobs start: dependencies, limits and schedules."""
 
 from __future__ import annotations
 
@@ -263,6 +257,11 @@ def _submit(store: StoreBase, ns: str, schedule: Schedule, now: float) -> float:
         return next_at
 
     return store._write(work)
+
+
+# Dependencies between jobs: start a job when its dependencies succeed, and fail it when one does not. A
+# waiting job is queued with a `not_before` in the year 10000, so claims do not need to know about
+# dependencies. Everything here runs in the transaction of the submit or the completion that causes it.
 
 
 class Affected(NamedTuple):

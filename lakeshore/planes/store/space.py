@@ -1,9 +1,4 @@
-"""Measure the space of a store, and delete old jobs, chosen jobs or the variables of superseded cells.
-
-The frames of a job's last error, which are stored in a journal that no client can name.
-
-They contain local variables, so a server must be able to show them only to the job's owner.
-"""
+"""Measure the space of a store, and delete old jobs, chosen jobs or the variables of superseded cells."""
 
 from __future__ import annotations
 
@@ -288,6 +283,10 @@ def _envelope_of_cell(tx: Transaction, ns: str, id: str) -> Envelope | None:
                 case {"process": str(), "origin": dict()} if not is_submitted_cell(envelope.cfg):
                     return envelope
     return None
+
+
+# The frames of a job's last error, which are stored in a journal that no client can name. They contain local
+# variables, so a server must be able to show them only to the job's owner.
 
 
 class PostMortemStore(StoreBase):

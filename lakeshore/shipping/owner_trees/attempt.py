@@ -1,10 +1,4 @@
-"""`Attempt`: build the tree of an owner's job, and take it down when its last process leaves.
-
-Choose the directory of a job's tree, and translate the job's paths to it.
-
-The consecutive jobs of a process use one place, since its modules and objects keep absolute paths. A job that
-does not succeed keeps the place for itself, since its snapshot has such paths too.
-"""
+"""`Attempt`: build the tree of an owner's job, and take it down when its last process leaves."""
 
 from __future__ import annotations
 
@@ -304,6 +298,11 @@ def _differs(known: Entry | None, entry: Entry) -> bool:
     if known is None:
         return True
     return known.kind != "folder" and entry.kind != "symlink" and known.state != entry.state
+
+
+# Choose the directory of a job's tree, and translate the job's paths to it. The consecutive jobs of a process
+# use one place, since its modules and objects keep absolute paths. A job that does not succeed keeps the
+# place for itself, since its snapshot has such paths too.
 
 
 def choose_place(area: TreeArea, projects: Path, earlier: Path | None) -> Path:

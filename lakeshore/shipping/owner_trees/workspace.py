@@ -1,14 +1,4 @@
-"""`TreeWorkspace`: run an owner's job in its tree, and store the files that it has written there.
-
-Merge the rows of a running job early, if a new job was sent a copy of them.
-
-The owner has fetched that copy from the running job. As a newer version, it would replace the rows of other
-jobs in the projects, and its own rows would be added a second time when the running job ends.
-
-Protect the large files that a job shares with other jobs through hard links.
-
-Python's writes are seen in advance, so the job gets a copy first. Those of programs and C libraries are not.
-"""
+"""`TreeWorkspace`: run an owner's job in its tree, and store the files that it has written there."""
 
 from __future__ import annotations
 
@@ -386,6 +376,11 @@ def _explained(action: str) -> Iterator[None]:
         ) from error
 
 
+# Merge the rows of a running job early, if a new job was sent a copy of them. The owner has fetched that copy
+# from the running job. As a newer version, it would replace the rows of other jobs in the projects, and its
+# own rows would be added a second time when the running job ends.
+
+
 def merge_fetched_rows(area: TreeArea, sent: Mapping[str, str]) -> None:
     """Do so for the `sent` content names, by their paths in the projects. Call this within a turn."""
     logs = {name: content for name, content in sent.items() if rows.has_suffix(name, rows.LOGS)}
@@ -490,6 +485,10 @@ def _reopen(descriptor: int, path: Path, flags: int) -> None:
     with posix.opened(path, flags) as new:
         os.lseek(new, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
         os.dup2(new, descriptor, inheritable=os.get_inheritable(descriptor))
+
+
+# Protect the large files that a job shares with other jobs through hard links. Python's writes are seen in
+# advance, so the job gets a copy first. Those of programs and C libraries are not.
 
 
 class OwnerWrites(Writes):

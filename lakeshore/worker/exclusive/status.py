@@ -1,13 +1,4 @@
-"""`Status`: what one slot knows about the GPUs of its pool, and reports in its inventory.
-
-Locks that all users of a Linux machine share.
-
-Each is an abstract socket, whose name exists until its last descriptor is closed. Unlike a file, it has no
-permissions, no cleaner can delete it, and a service with a private /tmp sees it too. A container sees it only
-if it uses the host's network. See unix(7) and network_namespaces(7).
-
-Workers of different releases share the locks, so the names must not change.
-"""
+"""`Status`: what one slot knows about the GPUs of its pool, and reports in its inventory."""
 
 from __future__ import annotations
 
@@ -237,6 +228,14 @@ class Gauge:
 
 def _is_used(reading: Reading) -> bool:
     return reading.has_process or (reading.memory or 0.0) >= _USED_MEMORY
+
+
+# Locks that all users of a Linux machine share. Each is an abstract socket, whose name exists until its last
+# descriptor is closed. Unlike a file, it has no permissions, no cleaner can delete it, and a service with a
+# private /tmp sees it too. A container sees it only if it uses the host's network. See unix(7) and
+# network_namespaces(7).
+#
+# Workers of different releases share the locks, so the names must not change.
 
 
 class Locks:

@@ -1,11 +1,4 @@
-"""Answer one request for the files of a running job.
-
-Copy files that a running job may be writing, without ever taking half a file for a whole one.
-
-A copy is whole if no process of the job had the file open for writing at some moment, and the file was the
-same from before that moment until after the copy. A log is open for as long as its job runs. For a log, a
-copy of its beginning will do, and is marked as such.
-"""
+"""Answer one request for the files of a running job."""
 
 from __future__ import annotations
 
@@ -196,6 +189,12 @@ def _why_nothing(folder: Path, pattern: str) -> str:
     if (folder / pattern).is_file():
         return "the job has not written it yet. It still has the version that this attempt started with"
     return "the job has written no files yet" if pattern == "." else "the job has not written it yet"
+
+
+# Copy files that a running job may be writing, without ever taking half a file for a whole one. A copy is
+# whole if no process of the job had the file open for writing at some moment, and the file was the same from
+# before that moment until after the copy. A log is open for as long as its job runs. For a log, a copy of its
+# beginning will do, and is marked as such.
 
 
 class Copy(NamedTuple):

@@ -1,10 +1,6 @@
 """Compose and send the notification that jobs have finished.
 
 Notification addresses are secrets, so no message that this module returns contains one.
-
-Post a notification to a webhook, in the format that its service expects.
-
-The webhook's URL is a secret, so it never appears in an error message or a log record.
 """
 
 from __future__ import annotations
@@ -154,6 +150,10 @@ def _kill_with_children(process: subprocess.Popen[bytes]) -> None:
 
 for _name in ("httpx", *(f"httpcore.{part}" for part in ("connection", "http11", "proxy", "socks"))):
     logging.getLogger(_name).addFilter(lambda record: not _is_posting.get())  # they log URLs and headers
+
+
+# Post a notification to a webhook, in the format that its service expects. The webhook's URL is a secret, so
+# it never appears in an error message or a log record.
 
 
 def post_to_webhook(text: str, address: str, timeout: float) -> str:

@@ -1,10 +1,4 @@
-"""The values that `run.once` keeps in this process.
-
-Gives a kept value the running job's classes, so that ``isinstance``, ``==`` and `pickle` work with it.
-
-A function cannot be given other globals. A value with a function that uses those of an earlier job, such as a
-hook that appends to a list in the notebook, is therefore of no use to a later job.
-"""
+"""The values that `run.once` keeps in this process."""
 
 from __future__ import annotations
 
@@ -379,6 +373,11 @@ def _renew_locks() -> None:
 
 
 posix.after_fork(_renew_locks)
+
+
+# Gives a kept value the running job's classes, so that ``isinstance``, ``==`` and `pickle` work with it. A
+# function cannot be given other globals. A value with a function that uses those of an earlier job, such as a
+# hook that appends to a list in the notebook, is therefore of no use to a later job.
 
 
 class Tie(NamedTuple):

@@ -1,10 +1,4 @@
-"""`Attempt`: the mark and the record of the programs that one attempt starts.
-
-A process group for the programs of the jobs on a kernel's threads.
-
-Jupyter interrupts a cell by sending SIGINT to the kernel's whole group, so those programs must not be in it.
-They share another group, because the leader of a group cannot call `os.setsid`. It ends with the kernel.
-"""
+"""`Attempt`: the mark and the record of the programs that one attempt starts."""
 
 from __future__ import annotations
 
@@ -179,6 +173,11 @@ def _start_guard(owner: str) -> None:
             start_new_session=True,
             check=True,
         )
+
+
+# A process group for the programs of the jobs on a kernel's threads. Jupyter interrupts a cell by sending
+# SIGINT to the kernel's whole group, so those programs must not be in it. They share another group, because
+# the leader of a group cannot call `os.setsid`. It ends with the kernel.
 
 
 def group_for(attempt: Attempt) -> int | None:

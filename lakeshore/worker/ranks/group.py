@@ -1,9 +1,4 @@
-"""`RankGroup`: supervise the ranks of one attempt.
-
-Choose a job's outcome from those of its ranks.
-
-When one rank fails, the others lose their connections to it, and may report that first.
-"""
+"""`RankGroup`: supervise the ranks of one attempt."""
 
 from __future__ import annotations
 
@@ -226,6 +221,10 @@ class RankGroup:
         if self._is_draining and isinstance(cause, Failed):  # a rank may have left before the others
             return Stopped("release", None, first.frames)
         return replace(cause, frames=first.frames)
+
+
+# Choose a job's outcome from those of its ranks. When one rank fails, the others lose their connections to
+# it, and may report that first.
 
 
 def is_over(ranks: Sequence[Rank], now: float) -> bool:

@@ -1,10 +1,4 @@
-"""Call a job function within one of its ranks.
-
-Refuse a training that each rank would do by itself, unless the job's code asks for that.
-
-Rank 0 is never refused, because a script may leave any work to it. It waits for the other ranks before it
-stores a result, so their error still fails the job.
-"""
+"""Call a job function within one of its ranks."""
 
 from __future__ import annotations
 
@@ -141,6 +135,11 @@ def _finish() -> None:
 
 def _discard(*values: object) -> None:
     """Do nothing."""
+
+
+# Refuse a training that each rank would do by itself, unless the job's code asks for that. Rank 0 is never
+# refused, because a script may leave any work to it. It waits for the other ranks before it stores a result,
+# so their error still fails the job.
 
 
 def refuse(trainer: str, fix: str) -> None:

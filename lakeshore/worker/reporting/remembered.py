@@ -1,11 +1,4 @@
-"""Small values that an attempt of a job leaves for later attempts, in the job's variables journal.
-
-The checkpoint of a call that resumes, before its first snapshot and after an exception.
-
-If a job has a checkpoint, the store deletes the values that came after it, and the next attempt yields them
-under the same numbers. A reader thus sees each value once. The *beginning* is a checkpoint without a value,
-which has that effect from the job's first value on.
-"""
+"""Small values that an attempt of a job leaves for later attempts, in the job's variables journal."""
 
 from __future__ import annotations
 
@@ -56,6 +49,12 @@ def _continues(start: wire.Event) -> bool:
     meta = start.meta or {}
     # The journals of earlier releases do not say, but a job that starts afresh is at attempt 1.
     return bool(meta.get("continues", meta["attempt"] > 1))
+
+
+# The checkpoint of a call that resumes, before its first snapshot and after an exception. If a job has a
+# checkpoint, the store deletes the values that came after it, and the next attempt yields them under the same
+# numbers. A reader thus sees each value once. The *beginning* is a checkpoint without a value, which has that
+# effect from the job's first value on.
 
 
 def start_afresh(plane: Plane, claimed: Claimed, worker_id: str) -> None:

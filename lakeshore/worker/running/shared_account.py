@@ -1,11 +1,4 @@
-"""Tell an owner what follows from a job running under the account of a shared worker.
-
-Name the logins that owners' jobs leave in the worker's home directory, where all other jobs find them.
-
-A home for each owner would hide the caches, packages and credentials that the administrator has set up.
-A program may write a login, and its job may run for days or be killed. Each job therefore compares the files
-with a ledger when it starts and when it ends. None of them is ever read.
-"""
+"""Tell an owner what follows from a job running under the account of a shared worker."""
 
 from __future__ import annotations
 
@@ -85,6 +78,12 @@ def _hint(advice: str) -> str:
     except KeyError:  # a container's user may have no name
         account = str(os.geteuid())
     return f"the job ran under the worker's account ({account}), without your permissions. {advice}"
+
+
+# Name the logins that owners' jobs leave in the worker's home directory, where all other jobs find them. A
+# home for each owner would hide the caches, packages and credentials that the administrator has set up. A
+# program may write a login, and its job may run for days or be killed. Each job therefore compares the files
+# with a ledger when it starts and when it ends. None of them is ever read.
 
 
 class _Version(NamedTuple):

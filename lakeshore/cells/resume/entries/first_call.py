@@ -1,10 +1,4 @@
-"""`FirstCall`: make a library's call, and give the user's code within it save points.
-
-Take over the first call of some functions, wherever a library keeps them.
-
-Until that call, each function has other code, which starts with `_PROLOGUE` and goes on with the original
-statements. The function object stays the same, and so do its signature and its place in the source.
-"""
+"""`FirstCall`: make a library's call, and give the user's code within it save points."""
 
 from __future__ import annotations
 
@@ -328,6 +322,11 @@ def _is_candidate(statement: ast.stmt) -> bool:
     if isinstance(statement, DEFINITIONS):
         return any(registrations_of(statement))
     return isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Call)
+
+
+# Take over the first call of some functions, wherever a library keeps them. Until that call, each function
+# has other code, which starts with `_PROLOGUE` and goes on with the original statements. The function object
+# stays the same, and so do its signature and its place in the source.
 
 
 class Listener(Protocol):

@@ -1,10 +1,4 @@
-"""`Passage`: the way from a library's call to the user's code, and whether it can be repeated.
-
-Notice that the user's function changes a global of the library that has started it.
-
-A decorator that counts usage, for example, reads its counter after the function. The repeated call would
-start with an empty counter.
-"""
+"""`Passage`: the way from a library's call to the user's code, and whether it can be repeated."""
 
 from __future__ import annotations
 
@@ -176,6 +170,11 @@ def _kept_within(roots: Sequence[Any], known: Any) -> list[Kept]:
     found = islice(contents.walk(roots, known, _LEVELS, _MOST_ITEMS), _MOST_OBJECTS)
     mutable = (each for each in found if not contents.is_constant(each) and contents.is_plain(each))
     return [Kept(each, Contents.of(each)) for each in mutable if contents.size_of(each) <= _MOST_ITEMS]
+
+
+# Notice that the user's function changes a global of the library that has started it. A decorator that counts
+# usage, for example, reads its counter after the function. The repeated call would start with an empty
+# counter.
 
 
 class LibraryState:

@@ -1,15 +1,4 @@
-"""`FileContents`: give a resumed cell its files as they were at the snapshot.
-
-Find the files that a lost attempt may have changed, including those of C code and other programs.
-
-Only their times are compared, after the crash. This costs a healthy cell nothing, but it also finds the
-changes of other processes. It is therefore a reason to stop or to warn, and never one to undo anything.
-
-`LogHandlers`: carry over the handlers of `logging` that write to files, or whose classes are the user's.
-
-The settings of a cell describe only a plain `logging.FileHandler`, and create a new one. A rotating handler
-would be lost, and a variable would no longer be the handler of its logger.
-"""
+"""`FileContents`: give a resumed cell its files as they were at the snapshot."""
 
 from __future__ import annotations
 
@@ -370,6 +359,11 @@ class _MakeFolder(Wrapper):
             self.__wrapped__(path, mode, dir_fd=dir_fd)
 
 
+# Find the files that a lost attempt may have changed, including those of C code and other programs. Only
+# their times are compared, after the crash. This costs a healthy cell nothing, but it also finds the changes
+# of other processes. It is therefore a reason to stop or to warn, and never one to undo anything.
+
+
 @accesses.unobserved()
 def changed_since(since: float, cell: Cell, namespace: dict[str, Any]) -> set[str]:
     """Search the project, the open files, and the places that the cell and the variables name.
@@ -408,6 +402,11 @@ def _has_new_data(path: str, since: float) -> bool:
     # A file that was sent from another machine has the modification time of that machine's clock.
     is_new = min(found.st_mtime_ns, found.st_ctime_ns) > since * 1e9 - paths.CLOCK_NS
     return is_new and found.st_size > 0 and not path.endswith(_WITHOUT_DATA)
+
+
+# `LogHandlers`: carry over the handlers of `logging` that write to files, or whose classes are the user's.
+# The settings of a cell describe only a plain `logging.FileHandler`, and create a new one. A rotating handler
+# would be lost, and a variable would no longer be the handler of its logger.
 
 
 class LogHandlers(Aspect):

@@ -1,10 +1,6 @@
 """Undo the attempts that ended before the first snapshot, unless the cell resumes from its own files.
 
 It is all or nothing. A cell that skipped the work in its checkpoint would not write that work's lines again.
-
-`FirstLog`: what an attempt changes before its first snapshot, and which files it has looked for.
-
-Every cell has such a log, so its records go to a local file instead of costing a commit each.
 """
 
 from __future__ import annotations
@@ -215,6 +211,10 @@ def _undo_file(changes: list[Change], aside: SetAside, *, is_in_use: bool) -> No
         elif change.kind == "extended":
             aside.truncate(path, change.size_bytes)
             os.utime(path, ns=(change.modified_ns, change.modified_ns))
+
+
+# `FirstLog`: what an attempt changes before its first snapshot, and which files it has looked for. Every cell
+# has such a log, so its records go to a local file instead of costing a commit each.
 
 
 class _Line(TypedDict, total=False):

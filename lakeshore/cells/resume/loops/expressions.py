@@ -6,14 +6,6 @@ In outline, ``a() + sum(items)`` becomes::
     if GATE_0 else a() + sum(items)
 
 The same code serves a resumed statement, whose slots are filled already.
-
-Build the code of a comprehension that can be saved. In outline, ``[f(x) for x in xs]`` becomes::
-
-    LOOP.result([None for x in LOOP.items(0) if LOOP.add(f(x))], [f(x) for x in LOOP.rest()])
-
-The first phase has the save points, and ends early if the items turn out to be cheap. The last one then runs
-at the speed of the original. With several `for` clauses, a phase between them ends the outermost item.
-Each phase is a comprehension in the place of the original, so scopes, ``await`` and ``:=`` work as before.
 """
 
 from __future__ import annotations
@@ -388,6 +380,15 @@ def _parts_of(node: Any) -> Iterator[tuple[Any, int]]:
         yield from ((part, 1) for part in elements if part is not None)
     else:
         yield from ((part, 0) for part in all_operands_of(node))
+
+
+# Build the code of a comprehension that can be saved. In outline, ``[f(x) for x in xs]`` becomes::
+#
+#     LOOP.result([None for x in LOOP.items(0) if LOOP.add(f(x))], [f(x) for x in LOOP.rest()])
+#
+# The first phase has the save points, and ends early if the items turn out to be cheap. The last one then
+# runs at the speed of the original. With several `for` clauses, a phase between them ends the outermost item.
+# Each phase is a comprehension in the place of the original, so scopes, ``await`` and ``:=`` work as before.
 
 
 def is_supported(node: Any) -> bool:

@@ -1,10 +1,4 @@
-"""Restore what the cell has assigned to the attributes of modules, of their classes and of their objects.
-
-Search all loaded modules and their classes for attributes that other code has put there.
-
-The state before the cell is not known, since recording it would slow down every short cell. A function
-shows where it was defined instead, and the resuming process can compare the findings with its own state.
-"""
+"""Restore what the cell has assigned to the attributes of modules, of their classes and of their objects."""
 
 from __future__ import annotations
 
@@ -262,6 +256,11 @@ def _undisguised(value: Any) -> Any:
     for name in (*rebuild.FUNCTION_ATTRIBUTES, "__dict__"):
         setattr(new, name, getattr(value, name))
     return new
+
+
+# Search all loaded modules and their classes for attributes that other code has put there. The state before
+# the cell is not known, since recording it would slow down every short cell. A function shows where it was
+# defined instead, and the resuming process can compare the findings with its own state.
 
 
 class Finding(NamedTuple):

@@ -2,12 +2,6 @@
 
 A tensor on a device is pickled as if it were a view of its copy. Anchors therefore work as for CPU tensors:
 a storage is sent once, its views stay views, and a change to its data is an update of an array.
-
-A checksum of a device's memory that is computed on the device, which is much faster than copying it.
-
-It is the sum of all 32-bit words, each multiplied by a random 64-bit weight, modulo 2**64. A chunk reuses the
-weights, and the sums of the chunks are kept apart. Any change, such as a swap or flipped signs, goes
-unnoticed with a probability of at most 2**-32.
 """
 
 from __future__ import annotations
@@ -194,6 +188,12 @@ def refresh(addresses: Iterable[int]) -> None:
         # must still be pickled.
         with contextlib.suppress(RuntimeError):
             copy.refresh()
+
+
+# A checksum of a device's memory that is computed on the device, which is much faster than copying it. It is
+# the sum of all 32-bit words, each multiplied by a random 64-bit weight, modulo 2**64. A chunk reuses the
+# weights, and the sums of the chunks are kept apart. Any change, such as a swap or flipped signs, goes
+# unnoticed with a probability of at most 2**-32.
 
 
 class _Summer:
