@@ -14,7 +14,6 @@ import pandas as pd
 import pytest
 
 from lakeshore import Dispatch, Executor, SyncQueue, result_of, run_worker, thunk
-from lakeshore.functions import separate
 from lakeshore.joblib import Backend
 from lakeshore.wire import values
 from lakeshore.wire.content import size_of
@@ -174,7 +173,6 @@ def test_a_batch_packs_a_shared_list_once(batch, model, q, monkeypatch):
     monkeypatch.setattr(
         values, "_pack_fast", counting(values._pack_fast, lambda _, packed: len(packed or ""))
     )
-    monkeypatch.setattr(separate, "_plain_members", counting(separate._plain_members, lambda *_: 2 * MB))
     q.submit_many(batch([thunk(lambda *args: 0, {"texts": words, "n": n}, model) for n in range(10)]))
     assert 2 * MB <= sum(sizes) < 6 * MB
 
