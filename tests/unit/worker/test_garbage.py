@@ -17,7 +17,7 @@ collector = Collector()
 collector.before_job()
 held = Model()
 model = weakref.ref(held)
-collector.after_job(0.1, has_copies=True)
+collector.after_job(0.1, has_cycles=True)
 del held
 print(model() is None)
 collector.before_job()
@@ -47,7 +47,7 @@ def is_freed():
     model.cycle = model
     __import__("gc").collect()  # it is old by the end of a job
     model = weakref.ref(model)
-    collector.after_job(0.1, has_copies=True)
+    collector.after_job(0.1, has_cycles=True)
     return model() is None
 
 print(is_freed())
