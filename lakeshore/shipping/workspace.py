@@ -35,12 +35,13 @@ from lakeshore.shipping.manifest import (
 )
 from lakeshore.shipping.moved_paths import Move, moved
 from lakeshore.shipping.moved_values import MoveCall, move_call
+from lakeshore.shipping.outside_lookups import OutsideLookups
 from lakeshore.shipping.own_folders.layout import JobFolder
 from lakeshore.shipping.own_folders.paths import shared_path
 from lakeshore.shipping.own_folders.running import SweptJob, own_folder, tree_for
 from lakeshore.shipping.respelled_calls import Spellings, respell
 from lakeshore.shipping.traces import JobPaths, Tracer
-from lakeshore.shipping.unsent_files import OutsideLookups, Stopped, UnsentFiles
+from lakeshore.shipping.unsent_files import Stopped, UnsentFiles
 from lakeshore.shipping.written_files import Snapshot, is_reported, store_all
 from lakeshore.tracking.accesses import Access, unobserved, watching, watching_events
 from lakeshore.tracking.patches import reporting_looks

@@ -9,7 +9,7 @@ from lakeshore.cell_jobs.client.inputs import Inputs
 from lakeshore.cells.stored import Stored
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.planes.contract import JobRow
-from lakeshore.shipping.unsent_files import missed_paths
+from lakeshore.shipping.outside_lookups import missed_paths
 from lakeshore.states import State
 
 _MOST_SECONDS: Final = 60.0
