@@ -7,7 +7,6 @@ import time
 import pytest
 
 from lakeshore.planes.content import folder as folders
-from lakeshore.planes.content import folder as seal
 from lakeshore.planes.content.folder import ContentFolder, Mismatch
 from lakeshore.wire.content import name_of
 from lakeshore.wire.large import LARGE, Source
@@ -24,7 +23,7 @@ def folder(tmp_path, request):
 
 
 def is_sealed(path, within=600):
-    return seal.is_sealed(path, path.stat(), within)
+    return folders.is_sealed(path, path.stat(), within)
 
 
 def test_a_sealed_file_is_not_hashed_again(folder, monkeypatch):
@@ -32,7 +31,7 @@ def test_a_sealed_file_is_not_hashed_again(folder, monkeypatch):
     for _ in range(100):  # a process that is paused while it seals leaves no valid seal
         if is_sealed(path):
             break
-        seal.seal(path)
+        folders.seal(path)
     monkeypatch.setattr(folders, "name_of", None)
     assert folder.open(NAME) == DATA
 
@@ -55,7 +54,7 @@ def test_a_seal_is_for_one_file_and_boot_and_expires(folder, tmp_path, monkeypat
     shutil.copy2(path, tmp_path / NAME)
     assert not is_sealed(tmp_path / NAME)
     assert not is_sealed(path, within=0)
-    monkeypatch.setattr(seal, "_boot_id", lambda: "another")
+    monkeypatch.setattr(folders, "_boot_id", lambda: "another")
     assert not is_sealed(path)
 
 
