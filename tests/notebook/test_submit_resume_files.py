@@ -78,6 +78,19 @@ def test_a_job_does_not_load_the_file_of_another_job(notebook):
     assert times_run(notebook, "A0") == 1
 
 
+def test_a_job_of_the_api_starts_again_if_it_reads_a_replaced_file(tmp_path):
+    # Such a job runs in its worker's directory, so it needs a new worker.
+    with contextlib.closing(Submitter(tmp_path, "thread", **ALWAYS)) as notebook:
+        notebook.enter({}, CRASH, WAIT_UNSAVED, SET_UP, BEST.format("name"), "from lakeshore import thunk")
+        notebook.ok("job = q.submit(thunk(train, 'A').with_options(resume=True))")
+        wait_until(lambda: times_run(notebook, "A2"))
+        notebook.ok("q.cancel(job)")
+        notebook.submit("train('B')", "other")
+        notebook.result("other")
+        assert resume(notebook) == "A"
+        assert "started again from its first line, because it reads `best.txt`" in notes_of(notebook)
+
+
 def test_a_job_continues_with_a_file_that_has_the_same_data(notebook):
     assert with_another_job_in_between(notebook, BEST.format("'vocabulary'")) == "vocabulary"
     assert times_run(notebook, "A0") == 1
