@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import bisect
 import functools
 import linecache
 from collections.abc import Iterator
@@ -28,13 +29,13 @@ def statements_in(file: str) -> list[ast.stmt]:
 def statements_of(code: CodeType) -> list[ast.stmt]:
     """Return the statements of a cell from which a shell has compiled `code`."""
     places = {(line, column) for line, _, column, _ in code.co_positions() if line and column is not None}
+    nodes = statements_in(code.co_filename)
     found = []
-    for node in statements_in(code.co_filename):
-        start = (node.lineno, node.col_offset)
-        end = (node.end_lineno or 0, node.end_col_offset or 0)
-        if any(start <= place < end for place in places):
-            found.append(node)
-    return found
+    for place in sorted(places):
+        n = bisect.bisect_right(nodes, place, key=lambda node: (node.lineno, node.col_offset)) - 1
+        if n >= 0 and place < (nodes[n].end_lineno or 0, nodes[n].end_col_offset or 0):
+            found.append(nodes[n])
+    return list(dict.fromkeys(found))
 
 
 def first_line_of(node: ast.stmt | ast.expr) -> int:

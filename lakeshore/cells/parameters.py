@@ -124,14 +124,16 @@ def _of_own_modules(
 def _add_top_values(found: dict[Path, Any], tree: ast.Module) -> None:
     """Add the constants at the top of a cell, and remove the notebook's values that it replaces there."""
     bound = bindings(tree)
+    variables = {path[0] for path in found}
     for path, node, _ in top_values(tree):
         if isinstance(node, ast.ClassDef) or any(str(step).startswith("_") for step in path):
             continue
         value = _value_of(node, found)
         is_derived = any(path_of(inner) == path for inner in ast.walk(node))  # as in `lr = lr / 2`
-        if not is_derived:
+        if not is_derived and path[0] in variables:
             for replaced in [each for each in found if starts_with(each, path)]:
                 del found[replaced]
+        variables.add(path[0])
         is_result = len(bound.get(str(path[0]), ())) > 1 and value in _INITIAL
         if value is not NOT_SMALL and not is_result:
             found[path] = value

@@ -37,7 +37,7 @@ from lakeshore.cells.bulks.transfer import Loaded
 from lakeshore.cells.clients import credentials, kinds, search
 from lakeshore.cells.opened import writers, written
 from lakeshore.cells.pickling import passes, set_order
-from lakeshore.cells.pickling.changes import NoHash, PartsProbe
+from lakeshore.cells.pickling.changes import LEAST_REUSED, NoHash, PartsProbe
 from lakeshore.cells.pickling.deferred import size_of_part
 from lakeshore.cells.pickling.input_digests import InputProbe
 from lakeshore.cells.pickling.links import CURRENT_LINKS, LINKING, CurrentLinks, NewLinks
@@ -274,6 +274,7 @@ class Packer:
         self._anchors = table.anchors()
         self._loose: set[str] = set()
         self.probes: dict[str, Probe] = {}
+        self._large: dict[str, Probe] = {}  # so that a new probe need not search all the others
         self.refused: dict[str, str] = {}
         self.references: dict[str, list[int]] = {}
         self.written: dict[str, written.Versions] = {}
@@ -327,6 +328,8 @@ class Packer:
         """Add the value that a probe has read in this pass, with a table of the same objects."""
         self.refused.pop(name, None)
         self.probes[name] = probe
+        if len(probe.seen) >= LEAST_REUSED:
+            self._large[name] = probe
 
     def add_links(self, *, is_result: bool) -> None:
         """Add the present links of the objects that the other process has, if they can have any."""
@@ -338,7 +341,7 @@ class Packer:
         if self._hasher is None:
             return InputProbe(self._table, self._anchors, limit)
         if self._hasher is NoHash and limit == math.inf:
-            return PartsProbe(self._table, self._anchors, self.probes.values())
+            return PartsProbe(self._table, self._anchors, self._large.values())
         return Probe(self._table, self._anchors, limit, self._hasher())
 
     @property
@@ -353,6 +356,7 @@ class Packer:
     def drop(self, name: str) -> None:
         """Remove a value that was added."""
         del self.probes[name]
+        self._large.pop(name, None)
 
     def pack(
         self, first: Collection[str] = (), last: Collection[str] = (), anchors: Iterable[Any] = ()

@@ -233,7 +233,7 @@ class PartsProbe(Probe):
 
     def __init__(self, table: Table, anchors: Anchors, earlier: Iterable[Probe]) -> None:
         super().__init__(table, anchors, hasher=NoHash())
-        large = (each for each in earlier if len(each.seen) >= LEAST_REUSED and not each.bulks)
+        large = (each for each in earlier if not each.bulks)
         # A reducer may treat a variable's value differently from a part.
         self._earlier = {id(each.root): each for each in large if not REDUCERS.for_class(type(each.root))}
 

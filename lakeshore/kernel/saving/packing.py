@@ -19,7 +19,7 @@ from lakeshore.cells.clients.credentials import KEY
 from lakeshore.cells.clients.search import COOKIE
 from lakeshore.cells.parcel import Packer, Parcel
 from lakeshore.cells.pickling import passes
-from lakeshore.cells.pickling.changes import LEAST_REUSED, NoHash, PartsProbe
+from lakeshore.cells.pickling.changes import NoHash
 from lakeshore.cells.pickling.deferred import chunks_of
 from lakeshore.cells.pickling.picklers import Probe
 from lakeshore.cells.pickling.structures import Structures
@@ -140,7 +140,6 @@ class WholePacker(Packer):
         self._secrets = secrets
         self._code = code
         self._pickled = {} if pickled is None else pickled
-        self._large: list[Probe] = []
         self.small: dict[str, SmallValue] = {}
         self.originals: Mapping[str, Any] = {}
 
@@ -199,15 +198,6 @@ class WholePacker(Packer):
         for name, pickled in list(self._pickled.items()):
             if name not in self.small or self.small[name].outline is not pickled.outline:
                 del self._pickled[name]
-
-    def add_probed(self, name: str, probe: Probe) -> None:
-        """Also list the large values, so that each later probe need not search all values for them."""
-        super().add_probed(name, probe)
-        if len(probe.seen) >= LEAST_REUSED:
-            self._large.append(probe)
-
-    def _new_probe(self, limit: float) -> Probe:
-        return PartsProbe(self._table, self._anchors, self._large)
 
     def numbered(self, number: int) -> Any:
         """Return a packed object by its number."""
