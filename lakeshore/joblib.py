@@ -36,7 +36,7 @@ from lakeshore.ids import new_id
 from lakeshore.operations.ownership import own_key
 from lakeshore.planes.contract import Plane, check_name, check_whole
 from lakeshore.pools import futures, shared_values, study
-from lakeshore.pools.batch import Batch, Call
+from lakeshore.pools.batch import Batch, Call, with_own_arrays
 from lakeshore.pools.calls import limited, pooled
 from lakeshore.pools.futures import Watcher
 from lakeshore.queues.sync import SyncQueue
@@ -329,7 +329,9 @@ def _run_tasks(
     """Run a batch. Return its results, its run time in seconds and, in a study, the files that it read."""
     nested = ThreadingBackend(nesting_level=nesting_level).get_nested_backend()
     with contextlib.ExitStack() as stack:
-        batched = BatchedCalls([(Batch().run, (tasks,), {})], nested)  # it sets the backend for nested calls
+        batched = BatchedCalls(
+            [(Batch().run, (with_own_arrays(tasks),), {})], nested
+        )  # it sets the backend for nested calls
         if threads is not None:
             stack.enter_context(limited(threads, Backend.MAX_NUM_THREADS_VARS))
         records = []

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import copy
 import inspect
-from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Sequence
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
 from lakeshore.analysis.primitives import ATOMS
 from lakeshore.base import panics
+from lakeshore.cells.arrays import writes_to_file
 from lakeshore.context import current, redirected_checkpoints
 from lakeshore.functions.body import run_body
+from lakeshore.functions.layouts import LAYOUTS, Layout
 from lakeshore.functions.pickler import dumps, loads
 
 Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
@@ -89,3 +92,25 @@ def on_copies(fn: Callable[..., Any], /, *args: Any) -> Any:
     except panics.or_errors():  # these objects can be pickled, but `deepcopy` may still fail
         fn, args = loads(dumps((fn, args)))
     return fn(*args)
+
+
+def with_own_arrays(calls: Sequence[Call]) -> Iterator[Call]:
+    """Yield the calls, with a copy of each array or table that a later call has as an argument too.
+
+    joblib sizes its batches by the clock, so a change in place must not reach the next task. Its own backend
+    makes large arrays read-only instead.
+    """
+    found = [
+        {id(each): each for each in (*args, *kwargs.values()) if hasattr(type(each), "shape")}
+        for _, args, kwargs in calls
+    ]
+    n_users = Counter(key for arrays in found for key in arrays)
+    for (fn, args, kwargs), own in zip(calls, found, strict=True):
+        n_users.subtract(own.keys())
+        copies = {
+            key: (LAYOUTS.for_class(type(each)) or Layout()).copy(each)
+            for key, each in own.items()
+            if n_users[key] and not writes_to_file(each)
+        }
+        values = tuple(copies.get(id(each), each) for each in args)
+        yield fn, values, {name: copies.get(id(each), each) for name, each in kwargs.items()}

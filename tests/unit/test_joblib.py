@@ -352,13 +352,14 @@ def test_an_array_may_change_between_the_calls_of_one_parallel(q: SyncQueue) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["table", "sparse"])
+@pytest.mark.parametrize("kind", ["table", "sparse", "array"])
 def test_a_task_does_not_change_a_shared_value_for_the_others(q: SyncQueue, kind: str) -> None:
     def double(value: Any) -> float:
         value *= 2
         return float(value.sum().sum())
 
-    module, name = ("pandas", "DataFrame") if kind == "table" else ("scipy.sparse", "csr_array")
+    makers = {"table": "pandas:DataFrame", "sparse": "scipy.sparse:csr_array", "array": "numpy:array"}
+    module, name = makers[kind].split(":")
     value = getattr(pytest.importorskip(module), name)(np.ones((100_000, 2)))
     with joblib.parallel_config("lakeshore", queue=q):
         assert joblib.Parallel(batch_size=2)([joblib.delayed(double)(value)] * 40) == [400_000] * 40
