@@ -63,7 +63,8 @@ if TYPE_CHECKING:
 
 _last_state = b""
 """The `Head.state` of the previous job of this process."""
-_last_path: list[str] | None = None
+_last_project: tuple[list[str], object] | None = None
+"""Its import path and the files that were sent with it, which a module may have read."""
 
 
 class ParcelCall:
@@ -87,7 +88,7 @@ class ParcelCall:
         OutdatedProcess
             If the job `may_move` to a new process, and needs one.
         """
-        global _last_path
+        global _last_project
         state, option = self._state, self._option
         fn = state.envelope.fn
         if "runtime" in fn and state.rules.runtime_policy != "off":
@@ -99,10 +100,11 @@ class ParcelCall:
         is_near = moved.get() is None and mount is None and has_files_of(head["machine"])
         path = list(map(os.fsdecode, head["path"])) if is_near else []
         self._modules = SubmittedModules(bundle.bundle_in(option.get("modules"), state.open), mount)
-        is_elsewhere = _last_path not in (None, path) and bool(loaded_own_modules())
+        project = path, state.envelope.cfg.get("files")
+        is_elsewhere = _last_project not in (None, project) and bool(loaded_own_modules())
         if may_move and (is_elsewhere or self._modules.is_outdated()):
             raise OutdatedProcess("the process has another version of the job's modules")
-        _last_path = path
+        _last_project = project
         last = path[head["n_first"] :] + ([] if state.rules.rank is None else [os.getcwd()])  # noqa: PTH109
         self._ending.enter_context(self._modules.importing(path[: head["n_first"]], last))
         self._take_environment()

@@ -33,7 +33,7 @@ _FIND_BY_NAME: Final = frozenset(
 )
 """These look definitions up by name, so they need the submitter's modules, including ``__main__``."""
 _INSPECTS: Final = frozenset({"__subclasses__", "get_type_hints", "getmodule", "getsource", "reload"})
-_OF_SYS: Final = frozenset({("sys", "argv"), ("sys", "modules"), ("sys", "path")})
+_OF_SYS: Final = frozenset({"argv", "modules", "path"})
 _HAVE_SETTINGS: Final = frozenset({"decimal", "logging", "warnings"})
 _IGNORE_VARIABLES: Final = frozenset(
     {"", "__main__", "builtins", "cloudpickle", "functools", "lakeshore", "math", "types"}
@@ -151,7 +151,7 @@ def _imports_of(code: CodeType) -> frozenset[str]:
         or dynamic.reads_any_global(code)
         or dynamic.reaches_notebook(code)
         or dynamic.may_unpickle(code)
-        or any(tuple(read[:2]) in _OF_SYS for read in bytecode.dotted_reads(code))
+        or ("sys" in words and not words.isdisjoint(_OF_SYS))
         or any(each.is_relative for each in imports)
     ):
         raise NeedsParcel
