@@ -145,6 +145,7 @@ def _with_later(call: Thunk, batch: dict[Any, Any]) -> list[Thunk]:
 def _on_wire(calls: Sequence[Thunk], reference: object, plane: Plane | None) -> dict[Thunk, Arguments]:
     """Return the calls whose arguments stay in the envelope, for a worker that has the function itself."""
     is_shared = functools.cache(lambda: plane is not None and not plane.trusted)
+    split = Split(lambda: True)  # it remembers a long list that all calls have
     found = {}
     for call in calls:
         values = [each for each in (*call.args, *call.kwargs.values()) if not _has_no_identity(each)]
@@ -156,7 +157,7 @@ def _on_wire(calls: Sequence[Thunk], reference: object, plane: Plane | None) -> 
             arguments = Arguments.of(values)
             if arguments.is_faithful or (reference and is_shared() and not arguments.has_device):
                 with contextlib.suppress(PackError):
-                    wire.pack_apart(values, split=Split(lambda: True))
+                    wire.pack_apart(values, split=split)
                     found[call] = arguments
     return found
 

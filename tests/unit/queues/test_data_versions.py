@@ -173,7 +173,11 @@ def test_a_batch_packs_a_shared_list_once(batch, model, q, monkeypatch):
     monkeypatch.setattr(
         values, "_pack_fast", counting(values._pack_fast, lambda _, packed: len(packed or ""))
     )
-    q.submit_many(batch([thunk(lambda *args: 0, {"texts": words, "n": n}, model) for n in range(10)]))
+
+    def train(*args):
+        return 0
+
+    q.submit_many(batch([thunk(train, {"texts": words, "n": n}, model) for n in range(10)]))
     assert 2 * MB <= sum(sizes) < 6 * MB
 
 
