@@ -22,7 +22,7 @@ class Scaled(torch.nn.Parameter):
 
 class WithState(torch.nn.Parameter):
     def __getstate__(self):
-        return {"stored": 4}
+        return {"stored": self.bits}
 
     def __setstate__(self, state):
         self.bits = state["stored"]
@@ -35,6 +35,7 @@ def test_a_subclass_survives_both_directions(length, device):
     model.weight = Scaled(torch.ones(length), scale=2)
     model.weight.owner = model
     model.packed = WithState(torch.ones(2))
+    model.packed.bits = 4
     with Dispatch(":memory:") as plane:
         q = SyncQueue("gpu", dispatch=plane)
         id = q.submit(thunk(lambda model: (isinstance(model.bias, NoDecay), model), model))
