@@ -65,7 +65,9 @@ def test_a_loop_with_a_shuffled_loader_is_killed_at_random(tmp_path, seed):
 
 @pytest.fixture
 def notebook(tmp_path):
-    with contextlib.closing(Submitter(tmp_path, "thread", HF_HUB_OFFLINE="1", **ALWAYS)) as started:
+    with contextlib.closing(
+        Submitter(tmp_path, "thread", one_folder=True, HF_HUB_OFFLINE="1", **ALWAYS)
+    ) as started:
         yield started
 
 

@@ -88,7 +88,8 @@ def other(): return 1
 
 @pytest.fixture(scope="module")
 def nb(tmp_path_factory):
-    with contextlib.closing(Submitter(tmp_path_factory.mktemp("losses"), "automatic")) as submitter:
+    root = tmp_path_factory.mktemp("losses")
+    with contextlib.closing(Submitter(root, "automatic", one_folder=True)) as submitter:
         yield submitter
 
 

@@ -16,7 +16,7 @@ WORKERS = ["api", "thread", *(["process", "detached"] if LONG else [])]
 @pytest.fixture(scope="module", params=WORKERS)
 def nb(request, tmp_path_factory):
     root = tmp_path_factory.mktemp("calls")
-    with contextlib.closing(Submitter(root, request.param)) as submitter:
+    with contextlib.closing(Submitter(root, request.param, one_folder=True)) as submitter:
         yield submitter
 
 

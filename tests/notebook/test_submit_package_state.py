@@ -100,6 +100,9 @@ FORGET_OTHER_CASES = """
 from lakeshore.cells.set_up.record import current
 current.calls.clear()
 current.omissions.clear()
+for name in [name for name in sys.modules if name.startswith("lab.state")]:  # each job would get them all
+    os.remove(sys.modules.pop(name).__file__)
+    delattr(sys.modules["lab"], name.removeprefix("lab."))
 """
 numbers = itertools.count()
 

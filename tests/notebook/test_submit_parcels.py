@@ -11,7 +11,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module", params=["thread", "api"])
 def nb(request, tmp_path_factory):
-    with contextlib.closing(Submitter(tmp_path_factory.mktemp("parcels"), request.param)) as submitter:
+    root = tmp_path_factory.mktemp("parcels")
+    with contextlib.closing(Submitter(root, request.param, one_folder=True)) as submitter:
         yield submitter
 
 

@@ -18,7 +18,8 @@ NEWEST = "[row['id'] for row in q.invocations(limit=1)]"
 
 @pytest.fixture(scope="module")
 def notebook(tmp_path_factory):
-    with contextlib.closing(Submitter(tmp_path_factory.mktemp("resume"), "thread", **ALWAYS)) as started:
+    root = tmp_path_factory.mktemp("resume")
+    with contextlib.closing(Submitter(root, "thread", one_folder=True, **ALWAYS)) as started:
         yield started
 
 
@@ -283,28 +284,6 @@ def test_a_finished_job_names_the_obstacle_that_made_it_start_again(notebook):
     assert "started again from its first line, because it could not be saved" in notes and "socket" in notes
 
 
-@pytest.mark.skipif(importlib.util.find_spec("tensorboardX") is None, reason="tensorboardX is not installed")
-def test_a_writer_of_tensorboardx_logs_each_step_once(notebook):
-    notebook.enter(
-        {},
-        """
-import shutil, tensorboardX
-from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
-def train():
-    writer = tensorboardX.SummaryWriter("runs")
-    for step in range(6):
-        writer.add_scalar("loss", 6 - step, step)
-        reached(step, 3)
-    writer.close()
-    return [event.step for event in EventAccumulator("runs").Reload().Scalars("loss")]
-""",
-    )
-    same_as_direct(
-        notebook, "train()", set_up="shutil.rmtree('runs', ignore_errors=True)", flags="--retries 1"
-    )
-    assert times_run(notebook, 0) == 1
-
-
 def test_output_curves_keys_and_files_continue(notebook):
     notebook.enter({}, "import json\nfrom pathlib import Path\nfrom lakeshore import run")
     notebook.ok(
@@ -512,3 +491,26 @@ def train():
         notebook.ok("%load_ext lakeshore", "%lakeshore worker start q", "from lakeshore import SyncQueue")
         assert notebook.kernel.value(f"list(SyncQueue('q').stream({job!r}, timeout=120))") == [0, 1, 2, 3]
         assert [times_run(notebook, step) for step in range(4)] == [1, 1, 2, 1]
+
+
+# This comes last, since it imports PyTorch, which slows each later job of the notebook.
+@pytest.mark.skipif(importlib.util.find_spec("tensorboardX") is None, reason="tensorboardX is not installed")
+def test_a_writer_of_tensorboardx_logs_each_step_once(notebook):
+    notebook.enter(
+        {},
+        """
+import shutil, tensorboardX
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+def train():
+    writer = tensorboardX.SummaryWriter("runs")
+    for step in range(6):
+        writer.add_scalar("loss", 6 - step, step)
+        reached(step, 3)
+    writer.close()
+    return [event.step for event in EventAccumulator("runs").Reload().Scalars("loss")]
+""",
+    )
+    same_as_direct(
+        notebook, "train()", set_up="shutil.rmtree('runs', ignore_errors=True)", flags="--retries 1"
+    )
+    assert times_run(notebook, 0) == 1

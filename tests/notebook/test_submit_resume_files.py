@@ -24,7 +24,8 @@ def step(name, number):
 
 @pytest.fixture(scope="module")
 def notebook(tmp_path_factory):
-    with contextlib.closing(Submitter(tmp_path_factory.mktemp("files"), "thread", **ALWAYS)) as started:
+    root = tmp_path_factory.mktemp("files")
+    with contextlib.closing(Submitter(root, "thread", one_folder=True, **ALWAYS)) as started:
         yield started
 
 

@@ -16,7 +16,7 @@ pytestmark = [
 
 @contextlib.contextmanager
 def with_standin(root, **env):
-    with contextlib.closing(Submitter(root, "thread", **env)) as notebook:
+    with contextlib.closing(Submitter(root, "thread", one_folder=True, **env)) as notebook:
         files = {"standin.py": (STANDINS / "standin.py").read_text()}
         notebook.enter(files, "import torch, standin\nfrom lakeshore import result_of, run, wire")
         yield notebook

@@ -364,7 +364,7 @@ def notebook_with_workers(root, **env):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         env |= {"MOCK_URL": f"http://127.0.0.1:{server.server_port}", "OPENAI_API_KEY": KEY, "no_proxy": "*"}
         try:
-            with contextlib.closing(Submitter(root, "thread", **env)) as notebook:
+            with contextlib.closing(Submitter(root, "thread", one_folder=True, **env)) as notebook:
                 notebook.ok("%lakeshore worker start p --process")
                 yield notebook
         finally:

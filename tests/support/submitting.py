@@ -47,11 +47,16 @@ def through_api(calls, queue):
 
 
 class Submitter:
-    """`worker` is one of `WORKERS`, "automatic", or any other word if the test serves the queue ``q``."""
+    """`worker` is one of `WORKERS`, "automatic", or any other word if the test serves the queue ``q``.
 
-    def __init__(self, root, worker, **env):
+    With `one_folder`, each project takes the place of the last. That saves seconds, since a worker imports
+    all of the notebook's libraries again for another directory.
+    """
+
+    def __init__(self, root, worker, *, one_folder=False, **env):
         self.root = root
         self.worker = worker
+        self._one_folder = one_folder
         self.editable = Editable(root)
         self.kernel = self.editable.kernel(root, root / "home", env=env, stderr=subprocess.DEVNULL)
         self.ok = self.kernel.ok
@@ -62,7 +67,10 @@ class Submitter:
 
     def enter(self, files, *cells):
         """Start a project with these files, without the variables and modules of the last one."""
-        self.folder = self.root / "projects" / str(next(self._numbers))
+        unused = self.root / "projects" / str(next(self._numbers))
+        self.folder = unused.with_name("present") if self._one_folder else unused
+        if self.folder.exists():
+            self.folder.rename(unused)
         self.folder.mkdir(parents=True)
         self.write(files)
         places = {"projects": str(self.folder.parent), "folder": str(self.folder)}
