@@ -159,16 +159,22 @@ def set_aside(ledger: Ledger, job: str, left: Iterable[Entry]) -> None:
     for entry in left:
         shared = ledger.root / entry.name
         is_log = entry.kind == "file" and rows.has_suffix(entry.name, rows.LOGS) and shared.is_file()
-        if not is_log or shared.stat().st_size <= entry.size_bytes:
+        if not is_log or (own := ledger.source_of(job, entry)) is None:
             continue
-        own = ledger.source_of(job, entry)
-        if own is None or not rows.have_same_start(own, shared, entry.size_bytes):
+        reordered = ledger.folder / f"reordered-{hashed(entry.name)}"
+        is_prefix = rows.have_same_start(own, shared, entry.size_bytes)
+        if not (shared.stat().st_size > entry.size_bytes if is_prefix else reordered.exists()):
             continue
+        # Another interrupted job may have left these rows, and will then find this job's new ones among them.
+        reordered.touch()
         waiting = ledger.folder_of(job) / _FOLDER / entry.name
         waiting.parent.mkdir(parents=True, exist_ok=True)
         with shared.open("rb") as source, waiting.open("wb") as target:
-            source.seek(entry.size_bytes)
-            shutil.copyfileobj(source, target)
+            if is_prefix:
+                source.seek(entry.size_bytes)
+                shutil.copyfileobj(source, target)
+            else:
+                target.writelines(rows.missing_in(own, source))
 
 
 def give_back(ledger: Ledger, job: str) -> set[str]:

@@ -11,6 +11,7 @@
 ``jobs/JOB/fetched/``   The kept versions under their names, as `fetch` returns them.
 ``merging``             The append to a shared file that is in progress, or was interrupted.
 ``pending/JOB``         The keys that the job has yet to publish.
+``reordered-NAME``      Exists once a job has taken that file back, which moves the rows of other jobs.
 ``untidy``              Exists if records were deleted, but not yet their copies.
 ``needed/``, ``kept/``  The `Versions`, with ``created/``.
 ======================  =============================================================================

@@ -12,7 +12,8 @@ import csv
 import itertools
 import os
 import re
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -85,6 +86,18 @@ def have_same_start(first: Path, second: Path, n_bytes: int) -> bool:
         sizes = (min(START_BYTES, n_bytes - start) for start in range(0, n_bytes, START_BYTES))
         return all(one.read(size) == other.read(size) for size in sizes)
     return False
+
+
+def missing_in(path: Path, lines: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the lines that a file lacks, or has less often."""
+    with path.open("rb") as file:
+        unmatched = Counter(line.rstrip(b"\r\n") for line in file)
+    for line in lines:
+        text = line.rstrip(b"\r\n")
+        if unmatched[text]:
+            unmatched[text] -= 1
+        else:
+            yield line
 
 
 def preamble_bytes(own: bytes, shared: Path, *, is_conditional: bool) -> int:

@@ -65,6 +65,61 @@ def train(name):
     assert (notebook.root / "rows.csv").read_text() == "A0\nA1\nA2\nA3\nB0\nB1\nB2\nB3\n"
 
 
+@pytest.mark.parametrize("order", ["AB", "BA"])
+@pytest.mark.parametrize("column", ["0", "time.time()"])
+def test_two_interrupted_jobs_keep_the_rows_of_each_other(notebook, order, column):
+    function = f"""
+import time
+def train(name):
+    for number in range(4):
+        with run.write("{order}{len(column)}.csv").open("a") as file:
+            print(f"{{name}}{{number}}", {column}, file=file)
+        reached(f"{{name}}{{number}}")
+        if number == 2:
+            wait_for("go")
+    return "{order}{len(column)}.csv"
+"""
+    notebook.enter({}, CRASH, WAIT_UNSAVED, SET_UP, function)
+    for name in "AB":
+        notebook.submit(f"train({name!r})", name, flags="-q --resume")
+        wait_until(lambda name=name: times_run(notebook, f"{name}2"))
+        notebook.ok(f"q.cancel({name})")
+    (notebook.folder / "go").touch()
+    for name in order:
+        notebook.ok(f"q.requeue({name}, resume=True)")
+        key = notebook.result(name)
+    rows = [line.split()[0] for line in (notebook.root / key).read_text().splitlines()]
+    # B has begun with the row that A writes again, and only an equal row is known to be the same.
+    repeated = ["A2"] if column != "0" and order == "AB" else []
+    assert sorted(rows) == sorted([*(f"{name}{n}" for name in "AB" for n in range(4)), *repeated])
+
+
+def test_the_version_of_a_later_job_does_not_replace_merged_rows(tmp_path):
+    function = """
+def train(name):
+    if name == "A":
+        wait_for("rows.csv")  # so that the later job holds the key
+    for number in range(4):
+        with run.write("rows.csv").open("a") as file:
+            print(f"{name}{number}", file=file)
+        if name == "A":
+            step(name, number)
+        elif number == 2 and run.fence == 1:  # the next attempt does nothing but append
+            wait_for("cancelled")
+            os.kill(os.getpid(), signal.SIGKILL)
+    return "rows.csv"
+"""
+    with contextlib.closing(Submitter(tmp_path, "own", **ALWAYS)) as notebook:
+        notebook.enter({}, CRASH, WAIT_UNSAVED, SET_UP, function, "%lakeshore worker start q --threads 2")
+        notebook.submit("[train('A'), train('B')]", "jobs", flags="-q --resume")
+        wait_until(lambda: times_run(notebook, "A2"))
+        notebook.ok("job, later = jobs", "q.cancel(job)")
+        (notebook.folder / "cancelled").touch()
+        notebook.result("later")
+        resume(notebook)
+        assert (notebook.folder / "rows.csv").read_text() == "B0\nB1\nB2\nB3\nA0\nA1\nA2\nA3\n"
+
+
 BEST = """
 def train(name):
     Path("best.txt").write_text({})

@@ -171,6 +171,8 @@ class _View(View):
             self.note_found(path, is_new=False)  # a program has replaced or removed it
         elif path.endswith(SUFFIXES) and present and present.st_mtime > placed[-1].at + TICK_SECONDS:
             self.add("change", path, continues=True)  # for the jobs that were submitted while it was open
+        if self.is_key(path):  # `lakeshore.outputs` has placed it, and may have merged the rows of jobs
+            return
         last = max(placed, key=lambda each: (each.order, each.job, each.at))
         is_replaced = last.kind == "write" and not any(
             each.continues for each in placed[placed.index(last) + 1 :]
