@@ -329,9 +329,8 @@ def _run_tasks(
     """Run a batch. Return its results, its run time in seconds and, in a study, the files that it read."""
     nested = ThreadingBackend(nesting_level=nesting_level).get_nested_backend()
     with contextlib.ExitStack() as stack:
-        batched = BatchedCalls(
-            [(Batch().run, (with_own_arrays(tasks),), {})], nested
-        )  # it sets the backend for nested calls
+        # It sets the backend for nested calls.
+        batched = BatchedCalls([(Batch().run, (with_own_arrays(tasks),), {})], nested)
         if threads is not None:
             stack.enter_context(limited(threads, Backend.MAX_NUM_THREADS_VARS))
         records = []
