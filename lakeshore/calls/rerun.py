@@ -24,7 +24,7 @@ from lakeshore.operations.summary import shown_tags
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import JobRow, Plane, Submission
 from lakeshore.planes.hosted import host_of
-from lakeshore.planes.owners import user_of
+from lakeshore.planes.owners import SHARED, WITHHELD, user_of
 from lakeshore.planes.place import is_this_machine
 from lakeshore.planes.space import KEEP_TAG
 from lakeshore.wire.envelope import NewerFormat
@@ -69,8 +69,8 @@ class _Job:
         except UnpackError:
             return  # a plain payload
         cfg = self.envelope.cfg
-        if row.get("owner") not in (None, user_of(plane)):
-            raise self._refusal(f"it belongs to {row.get('owner')}. Ask its owner to repeat it")
+        if row.get("owner") not in (None, user_of(plane)) or WITHHELD in self.envelope.fn:
+            raise self._refusal(f"it belongs to {row.get('owner', 'another user')}. Ask them to repeat it")
         if cfg.get("holder", {}).get("is_required"):
             raise self._refusal("it used variables that only its worker's process had. Run its cell again")
         # On a host, a job has its own copies.
@@ -98,7 +98,9 @@ class _Job:
             priority=row["priority"],
             after=tuple(each.id for each in needs if each.state and not each.any_ending),
             after_any=tuple(each.id for each in needs if each.state and each.any_ending),
-            tags=tuple(tag for tag in shown_tags(row.get("tags")) if tag not in (KEEP_TAG, "unfetched")),
+            tags=tuple(
+                tag for tag in shown_tags(row.get("tags")) if tag not in (KEEP_TAG, SHARED, "unfetched")
+            ),
         )
 
     def _changed(

@@ -47,6 +47,8 @@ _SECTIONS: Final[dict[str, dict[str, Callable[..., object]]]] = {
         "rerun": submit.rerun,
         "tag": jobs.tag,
         "rename": jobs.rename,
+        "share": jobs.share,
+        "unshare": jobs.unshare,
         "delete": space.delete,
         "queues": queues.list_queues,
         "pause": queues.pause,

@@ -48,16 +48,18 @@ from lakeshore.operations.find import (
     namesake_hint,
     queue_not_found,
     rows_of,
+    stored_members,
 )
+from lakeshore.operations.members import Members
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import inventories_of
 from lakeshore.operations.ownership import of_owner, own_jobs, selected_owner, selecting
 from lakeshore.operations.shown_workers import shown_workers
 from lakeshore.operations.status import limits_of, limits_text
-from lakeshore.operations.summary import JobSummary, describe, summarize
+from lakeshore.operations.summary import JobSummary, describe, listed_envelope, summarize
 from lakeshore.operations.why import explain, shell_command
 from lakeshore.operations.why import why as why_row
-from lakeshore.planes.base import capabilities
+from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.queues.stream import Stream, decode
@@ -556,6 +558,22 @@ def rename(
     answer({"id": id, "name": name}, f"renamed {id} to {name}", json=json)
 
 
+@with_plane
+def share(plane: Plane, ref: Id, json: Json = False) -> None:
+    """Let the other members of a lab read a job or a sweep."""
+    ids = find_sweep(plane, ref)
+    actions.share(plane, ids, is_shared=True)
+    _answer_changed(dict.fromkeys(ids, True), "is shared", {}, json=json)
+
+
+@with_plane
+def unshare(plane: Plane, ref: Id, json: Json = False) -> None:
+    """Make a shared job or sweep private again."""
+    ids = find_all(plane, ref)  # an earlier job of that name must not stay shared
+    actions.share(plane, ids, is_shared=False)
+    _answer_changed(dict.fromkeys(ids, True), "is private", {}, json=json)
+
+
 @with_any_plane
 def list_workers(
     plane: Plane,
@@ -601,6 +619,15 @@ def find_all(plane: Plane, ref: str) -> list[str]:
     if len(ids) < MAX_NAMES:
         return ids
     return [row["id"] for row in rows_of(plane, name=ref, limit=sys.maxsize, **own_jobs(plane))]
+
+
+def find_sweep(plane: Plane, ref: str) -> list[str]:
+    """Return the jobs of the newest sweep that is named `ref`, or else the job of `find_id`."""
+    newest = existing_row(plane, _find(plane, ref)[0])
+    members = Members.of(listed_envelope(plane, newest["id"]))
+    if members is not None and members.name == ref:
+        return stored_members(plane, members, newest["queue"])
+    return [find_id(plane, ref)]
 
 
 def _not_found(plane: Plane, ref: str) -> UnknownInvocation:

@@ -168,7 +168,7 @@ def print_tokens(rows: list[dict[str, Any]]) -> None:
             for row in rows
         ],
         optional=("last used", "until", "name", "namespace"),
-        if_empty="no tokens. To create one, run: lakeshore token create",
+        if_empty="no tokens. To create one, run: lakeshore token create --user NAME",
     )
 
 

@@ -145,7 +145,8 @@ def serve(
                 lines.append(f"your programs on this machine use the admin token in {token.file}")
         if options.auth and not is_local:
             lines.append(
-                "other machines need LAKESHORE_CLIENT_TOKEN; create one with: lakeshore token create"
+                "other machines need LAKESHORE_CLIENT_TOKEN; create one with: lakeshore token create "
+                "--user NAME"
             )
         lines += [f"to connect: export LAKESHORE_URL={url}", "ready; press Ctrl-C to stop"]
         middleware.set_up(log)  # type: ignore[arg-type]
@@ -174,7 +175,10 @@ def create_token(
     namespace: Annotated[
         str | None, Option(metavar="NS", help="The token's namespace (default: LAKESHORE_NAMESPACE).")
     ] = None,
-    role: Annotated[str, Option(help="The token's role: producer, worker or admin.")] = "producer",
+    role: Annotated[
+        str | None,
+        Option(help="The token's role: producer, worker or admin. With --user, the default is producer."),
+    ] = None,
     expires: Annotated[
         str | None, Option(metavar="AGE", help="Lifetime, such as 30d, 12h or 90m (default: no expiry).")
     ] = None,
@@ -192,6 +196,12 @@ def create_token(
     """
     from lakeshore.server.tokens import check_personal  # loads the HTTP client
 
+    if user is None and role is None:
+        raise typer.BadParameter(
+            "specify whom the token is for. For a person, pass --user NAME. For a service, pass --role "
+            "producer: such a token has no owner, can change all jobs, and can run code on all workers."
+        )
+    role = role or "producer"
     if user is not None:
         check_personal(user, role)  # before a new store is created
     seconds = None if expires is None else read_value(parse_age, expires, "--expires")
@@ -210,7 +220,7 @@ def create_token(
         else:
             secret, token = tokens.create(ns=ns, role=role, expires=seconds, name=name, user=user)
     data = {"token": secret, "id": token.id, "namespace": token.ns, "role": token.role, "user": user}
-    holder = token.role if user is None else f"{token.role} {user}"
+    holder = f"{token.role} without an owner" if user is None else f"{token.role} {user}"
     description = f"{holder} in {token.ns!r}, id {token.id}"
     line = secret or f"{description}: registered from {token_file}"
     output.answer({**data, "expires_at": token.expires_at}, line, json=json)

@@ -20,7 +20,7 @@ from lakeshore import settings
 from lakeshore.base import hooks
 from lakeshore.base.text import nearest, parse_assignment, parse_duration
 from lakeshore.cli import output
-from lakeshore.cli.jobs import find_all, find_id, wait_for, warnings_as_messages
+from lakeshore.cli.jobs import find_id, find_sweep, wait_for, warnings_as_messages
 from lakeshore.cli.options import (
     Id,
     Json,
@@ -36,9 +36,7 @@ from lakeshore.cli.options import (
 from lakeshore.context import scope
 from lakeshore.errors import DispatchError
 from lakeshore.operations import records
-from lakeshore.operations.find import stored_members
-from lakeshore.operations.members import Members
-from lakeshore.operations.summary import listed_envelope, schedule_cells, schedule_row
+from lakeshore.operations.summary import schedule_cells, schedule_row
 from lakeshore.operations.why import shell_command, without_worker
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
@@ -384,13 +382,8 @@ def put(
 @with_plane
 def rerun(plane: Plane, ref: Id, json: Json = False) -> None:
     """Repeat a job or a sweep exactly as it was submitted, and print the new ids."""
-    newest = existing_row(plane, find_all(plane, ref)[0], "rerun")
-    members = Members.of(listed_envelope(plane, newest["id"]))
-    if members is not None and members.name == ref:
-        ids = hooks.rerun(plane, stored_members(plane, members, newest["queue"]))
-    else:
-        ids = hooks.rerun(plane, [find_id(plane, ref)])
-    _say_without_worker(plane, newest["queue"])
+    ids = hooks.rerun(plane, find_sweep(plane, ref))
+    _say_without_worker(plane, existing_row(plane, ids[0])["queue"])
     output.answer({"ids": ids} if len(ids) > 1 else {"id": ids[0]}, "\n".join(ids), json=json)
 
 

@@ -501,6 +501,8 @@ GROUPS: Mapping[str, Mapping[str, Command]] = {
         "requeue": (_requeue, "run failed or cancelled jobs again, with their submitted code"),
         "tag": (_tag, "add or remove a job's tags"),
         "rename": (_rename, "give a job or a sweep another name"),
+        "share": (add_ref, "let the other members of a lab read a job or a sweep"),
+        "unshare": (add_ref, "make a shared job or sweep private again"),
         "delete": (_delete, "delete finished jobs, with their variables and logs"),
         "queues": (_no_arguments, "list queues with their job counts by state"),
         "pause": (_queue, "pause a queue; running jobs continue"),

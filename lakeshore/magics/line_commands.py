@@ -12,7 +12,7 @@ import shlex
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict, fields
-from functools import partial
+from functools import partial, partialmethod
 from typing import TYPE_CHECKING, Any
 
 from IPython.core.error import UsageError
@@ -323,6 +323,13 @@ class LineCommands:
         tag = partial(actions.tag, impatient(plane), add=options.tags, remove=options.remove or ())
         rows = [{"id": id, "tags": ", ".join(tag(id))} for id in ids]
         return Record(**rows[0]) if len(rows) == 1 else Table(rows, ("id", "tags"))
+
+    def _share(self, options: argparse.Namespace, names: dict[str, Any], *, is_shared: bool = True) -> None:
+        plane, ids = find_sweep(self.shell, options.ref, names)
+        actions.share(impatient(plane), ids, is_shared=is_shared)
+        say([f"{'shared' if is_shared else 'no longer sharing'} {len(ids):,} {plural(len(ids), 'job')}"])
+
+    _unshare = partialmethod(_share, is_shared=False)
 
     def _rename(self, options: argparse.Namespace, names: dict[str, Any]) -> Record | Table:
         from lakeshore.notebook.sweep_refs import is_one_sweep

@@ -20,7 +20,7 @@ from lakeshore.operations.summary import name_of
 from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.kernel_queues import kernel_of
-from lakeshore.planes.owners import user_of
+from lakeshore.planes.owners import SHARED, user_of
 from lakeshore.planes.renaming import check_new_name, is_name_tag
 from lakeshore.planes.schedules import submissions_for
 from lakeshore.states import TRANSITIONS, State
@@ -136,6 +136,12 @@ def requeue(plane: Plane, ids: Iterable[str], *, resume: bool = False) -> dict[s
 def tag(plane: Plane, id: str, add: Iterable[str] = (), remove: Iterable[str] = ()) -> list[str]:
     """Add and remove tags, and return the job's resulting tags."""
     return capabilities(plane).tag(id, add, remove)
+
+
+def share(plane: Plane, ids: Iterable[str], *, is_shared: bool) -> None:
+    """Let the other users of a control plane read some jobs, or make these private again."""
+    for id in ids:
+        tag(plane, id, *(([SHARED], []) if is_shared else ([], [SHARED])))
 
 
 def rename(plane: Plane, id: str, name: str) -> None:

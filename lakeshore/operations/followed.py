@@ -72,7 +72,7 @@ class Followed:
 
     def measured(self, row: Mapping[str, Any], seconds: float = READ_SECONDS) -> Measured:
         """Return the metrics, the progress and the resource use of the job in `row`."""
-        if row["started_at"] is None:
+        if row["started_at"] is None or "private" in row:
             return Measured({}, {}, None, None, is_behind=False)
         id, state = row["id"], (row["state"], row["fence"])
         with self._lock:
@@ -89,7 +89,7 @@ class Followed:
 
     def outputs(self, row: Mapping[str, Any], envelope: wire.Envelope | None) -> Outputs:
         """Return the variables and files of the job in `row`, which has none until it finishes."""
-        if envelope is None or row["state"] not in TERMINAL:
+        if envelope is None or row["state"] not in TERMINAL or "private" in row:
             return Outputs()
         key = row["id"], row["submitted_at"], row["finished_at"]
         with self._lock:

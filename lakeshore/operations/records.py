@@ -291,7 +291,8 @@ def contents_of(id: str, record: object) -> dict[str, bytes]:
 
 def write_project(plane: Plane, id: str, folder: str | None) -> tuple[Path, int]:
     """Write a job's recorded files into a directory. Return it, and the number of files."""
-    existing_row(plane, id, "fetch")
+    if privacy := existing_row(plane, id, "fetch").get("private"):
+        raise LakeshoreError(privacy)
     contents = contents_of(id, getattr(stored_envelope(plane.envelope(id)), "cfg", {}).get("record"))
     top = Path(folder or f"project-{id[-6:].lower()}").expanduser()
     present = {name for name in contents if os.path.lexists(top / name)}

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from lakeshore import wire
@@ -316,6 +316,9 @@ def describe(plane: Plane, row: Mapping[str, Any]) -> JobDetails:
             "packages": packages_text(fn, envelope.cfg.get("record")),
             "record": record_text(envelope.cfg.get("record")),
         }
+    if "private" in row:
+        call, row = {}, {**row, "result": None}
+        job = replace(job, row=row)
     reported = Reported() if row.get("started_at") is None else status_of(plane, row["id"])
     return JobDetails(
         summary=job,
@@ -368,7 +371,7 @@ def _short(name: str) -> str:
     return name.rpartition("<locals>.")[2]
 
 
-_INTERNAL_TAG: Final = f"{CELL_TAG}|(unfetched|fetching):[0-9a-f]+"
+_INTERNAL_TAG: Final = f"{CELL_TAG}|(unfetched|fetching|submitter):[0-9a-f]+"
 
 
 def shown_tags(tags: Iterable[str] | None) -> list[str]:

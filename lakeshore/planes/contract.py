@@ -137,6 +137,8 @@ class JobRow(TypedDict):
         The job's owner, and who cancelled the job. Each key exists only if it has a value.
     interrupted_at : float
         When the current or final attempt was last interrupted. The key exists only if it was.
+    private : str
+        Why the caller cannot read the job's key, tags, error and result. The key exists only in that case.
     """
 
     id: str
@@ -163,6 +165,7 @@ class JobRow(TypedDict):
     owner: NotRequired[str]
     cancelled_by: NotRequired[str]
     interrupted_at: NotRequired[float]
+    private: NotRequired[str]
 
 
 class WorkerRow(TypedDict):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from lakeshore.planes.contract import Plane
@@ -11,6 +12,12 @@ FAIR: Final = "fair"
 """The claim order in which owners take turns."""
 WAITS: Final = "lakeshore.Waits"
 """The error type with which a worker returns a job that cannot start yet. That counts as no attempt."""
+SHARED: Final = "shared:lab"
+"""The tag with which an owner lets everybody in the namespace read a job."""
+SUBMITTER: Final = "submitter:"
+"""With the id of a token without a user, the tag that lets it read a child that it has submitted."""
+WITHHELD: Final = "withheld"
+"""The key in `fn` that marks the description which others get instead of a job's envelope."""
 LONGEST_USER: Final = 64
 """The maximum number of bytes in a user name."""
 _USER: Final = re.compile(r"\w[\w.@+-]*")
@@ -23,6 +30,17 @@ class OwnerCount(NamedTuple):
     owner: str | None
     queued: int
     running: int
+
+
+def may_read(user: str | None, owner: str | None, tags: Collection[str]) -> bool:
+    """Return whether a user who is no admin may read more of a job than its name, state and times."""
+    return user == owner or SHARED in tags
+
+
+def privacy_of(id: str, owner: str | None) -> str:
+    """Return the message for a job that the caller may not read."""
+    whose = "has no owner, and" if owner is None else f"belongs to {owner}, and"
+    return f"job {id} {whose} is private. Ask {owner or 'an admin'} to run: lakeshore share {id}"
 
 
 def reason_to_wait(error: str | None) -> str | None:

@@ -422,12 +422,15 @@ NO_ROUTE: Final = "route not found. Check the path."
 """The message for an unknown path. Only an agent has the routes for the files of a host, for example."""
 WRONG_VERSION: Final = "wrong_version"
 """The error code of a server that does not accept the client's release."""
+PRIVATE: Final = "private"
+"""The error code for a job that the caller may not read. Its message has the fix."""
 STATUSES: Final[dict[str, int]] = {
     "bad_request": 400,
     "wrong_host": 400,
     WRONG_VERSION: 400,
     "unauthorized": 401,
     "forbidden": 403,
+    PRIVATE: 403,
     "not_found": 404,
     "wrong_method": 405,
     UnknownInvocation.code: 404,

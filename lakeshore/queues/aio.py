@@ -107,6 +107,8 @@ class Queue:
     requeue = _threaded(SyncQueue.requeue)
     rerun = _threaded(SyncQueue.rerun)
     tag = _threaded(SyncQueue.tag)
+    share = _threaded(SyncQueue.share)
+    unshare = _threaded(SyncQueue.unshare)
     rename = _threaded(SyncQueue.rename)
     delete = _threaded(SyncQueue.delete)
     table = _threaded(SyncQueue.table)

@@ -443,6 +443,18 @@ class SyncQueue:
         id = full_id(self.plane, id, exhaustive=True)
         return tag(self.plane, id, tags, remove)
 
+    def share(self, *ids: str) -> None:
+        """Let the other members of a lab read these jobs, apart from their environment variables."""
+        from lakeshore.operations.actions import share
+
+        share(self.plane, [full_id(self.plane, id, exhaustive=True) for id in ids], is_shared=True)
+
+    def unshare(self, *ids: str) -> None:
+        """Make shared jobs private again."""
+        from lakeshore.operations.actions import share
+
+        share(self.plane, [full_id(self.plane, id, exhaustive=True) for id in ids], is_shared=False)
+
     def rename(self, id: str, name: str) -> None:
         """Give a job another name, by which it is listed and found.
 

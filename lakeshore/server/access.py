@@ -1,8 +1,8 @@
 """What a *member*, the holder of a personal producer token, may do.
 
 Each route declares a `Rule`, which runs before the handler of a member's request. A route without a rule
-refuses members, so a new route cannot expose the work of other owners by accident. Only their role limits
-all other tokens.
+refuses members, so a new route cannot change the work of other owners by accident. What a token may read is
+not up to a route: see `lakeshore.server.privacy`.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from lakeshore.server.http import Refusal
 from lakeshore.server.tokens import Token
 
 READS: Final = Rule()
-"""The route changes nothing that has an owner, and returns no envelope."""
+"""The route changes nothing that has an owner."""
 IN_HANDLER: Final = Rule()
-"""The handler limits its own changes and its response."""
+"""The handler limits its own changes."""
 
 
 def may_change(token: Token | None, owner: str | None) -> bool:

@@ -137,6 +137,7 @@ class ContentRoutes(Routes):
     @serves(protocol.CONTENT_READ, rule=access.READS, body=READ, answers=content_of(bytes=data()))
     async def read(self, call: Call) -> dict[str, Any]:
         """Return a chunk of content, up to 4 MiB."""
+        await self._context.read(call.plane.check_content, call.body["name"])
         read = call.plane.content_store.read
         start = min(call.body["start"], content.size_of(call.body["name"]))
         return {"bytes": await self._in_storage(0, read, call.body["name"], start)}

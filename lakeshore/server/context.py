@@ -43,6 +43,7 @@ from lakeshore.server.namespaces import (
 )
 from lakeshore.server.openapi import BYTES, ApiRoute, Operation, content_of
 from lakeshore.server.options import Options
+from lakeshore.server.privacy import ProducerStore
 from lakeshore.server.tokens import EVERYWHERE, Token, Tokens, digest
 from lakeshore.server.waiters import Waiter, Waiters
 from lakeshore.states import State
@@ -78,7 +79,7 @@ _MOVED_SECONDS: Final = 1.0
 
 @dataclass(slots=True)
 class Call:
-    """A validated request, with its token (None if `auth` is off) and the `plane` of its namespace.
+    """A validated request, with its token (None if `auth` is off) and the `plane` that this token reads.
 
     `names` are the decoded path parameters other than the namespace. `query` and `body` are the declared
     fields of the URL and the body. `sent` is the whole body.
@@ -128,6 +129,7 @@ class ServerContext:
             functools.partial(self.write, self.notes.forget, older_than=_FORGET_SECONDS)
         ]
         self._planes: dict[str, NamespaceStore] = {}
+        self._readable: dict[tuple[str, str], NamespaceStore] = {}
         self.open_streams: Counter[str] = Counter()
         self._writers: ThreadPoolExecutor | None = None
         self._readers: ThreadPoolExecutor | None = None
@@ -148,6 +150,7 @@ class ServerContext:
         self._free_storage_threads = asyncio.Semaphore(_STORAGE_THREADS)  # of this loop
         self.waiters.start()
         self._planes.clear()  # their commits are observed from now on
+        self._readable.clear()
         self._was_unavailable = True
         with contextlib.suppress(PlaneUnavailable):  # retried before the next write
             await self._grant_grace()
@@ -237,6 +240,14 @@ class ServerContext:
         if plane is None:
             plane = remember(self._planes, ns, NamespaceStore(self.engine, ns), most=_CACHED_NAMESPACES)
         return plane
+
+    def readable(self, ns: str, token: Token | None) -> NamespaceStore:
+        """Return a namespace as a token may read it. Admins and the shared workers read everything."""
+        if token is None or token.role != "producer":
+            return self.plane(ns)
+        key = ns, token.digest
+        plane = self._readable.get(key) or ProducerStore(self.plane(ns), token)
+        return remember(self._readable, key, plane, most=_CACHED_NAMESPACES)
 
     def namespaces(self) -> list[str]:
         """Return the namespaces that have tokens, and the store's own."""
@@ -337,7 +348,7 @@ class ServerContext:
                 raise Refusal(
                     "unauthorized",
                     "the request has no token. Set LAKESHORE_CLIENT_TOKEN, or send the header Authorization: "
-                    "Bearer TOKEN. To create a token, run: lakeshore token create",
+                    "Bearer TOKEN. To create a token, run: lakeshore token create --user NAME",
                 )
             token = await self._valid_token(digest(text))
             if token is None:
@@ -502,7 +513,7 @@ class ServerContext:
                 request.scope["lakeshore.ns"] = ns
                 fields = body.read(sent)
                 values = query.read_query(request.query_params) if query.fields else {}
-                call = Call(request, token, ns, self.plane(ns), names, values, fields, sent)
+                call = Call(request, token, ns, self.readable(ns, token), names, values, fields, sent)
                 if token is not None and token.is_member:
                     await self._apply(rule, call)
                 return await (handler(call) if older is None else older(self, call, handler))

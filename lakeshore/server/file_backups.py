@@ -290,6 +290,8 @@ def check_files(
         row = plane.get(id)
         if row is None or row["state"] not in TERMINAL or (row["finished_at"] or 0.0) > finished_before:
             continue
+        if "private" in row:
+            continue
         found = _look_for_files(plane, id, has)
         lacking = [name for name, is_present in found.items() if not is_present]
         if lacking and plane.get(id) != row:  # it has been deleted or requeued meanwhile

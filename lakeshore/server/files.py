@@ -309,8 +309,7 @@ class FileRoutes(Routes):
                 claim = await self._context.read(self._check_claim, stored, claim, body["worker_id"], call)
             if storage == JOBS:
                 claim = await self._context.read(self._claim_for, call, key, claim)
-        if not file_owners.is_for_all(stored):
-            stored = file_owners.owned(stored, await self._context.read(self._owner_for, call))
+        stored = await self._context.read(_key_for, call, stored)
         signer, _ = self._opened or await self._context.use_storage(self._open)
         until = time.time() + min(body["expiresIn"], _LONGEST_URL_SECONDS)
         token = "" if call.token is None else call.token.digest
@@ -329,13 +328,6 @@ class FileRoutes(Routes):
         row = None if id is None or fence is None else call.plane.row_of(id)
         is_own = row is not None and call.plane.owners_of([id]).get(id) == call.user
         return is_own and row is not None and self._context.is_maker(call.token, row, fence)
-
-    def _owner_for(self, call: Call) -> str | None:
-        """Return the owner whose key a request means. Blocks."""
-        id, token = call.body["invocation_id"], call.token
-        if id is not None:
-            return call.plane.owners_of([id]).get(id)
-        return None if token is None else token.user
 
     def _claim_for(self, call: Call, key: str, claim: Claim | None) -> Claim | None:
         """Return the claim for writing a key in `JOBS`, which must belong to the key's job. Blocks.
@@ -429,10 +421,6 @@ class FileRoutes(Routes):
                 "new URL with a valid token.",
             )
 
-    def _is_of_member(self, grant: Grant) -> bool:
-        """Return whether a personal producer token has requested the URL. Blocks."""
-        return bool(grant.token) and not access.may_change(self._context.tokens.get(grant.token), None)
-
     def _check_grant(self, request: Request, grant: Grant) -> None:
         """Raise unless the file may still be written: the token is valid and the claim is current. Blocks."""
         id = job_of(grant.key.name) if grant.key.storage == JOBS else None
@@ -520,13 +508,6 @@ class FileRoutes(Routes):
             if not is_met:
                 return Response(status_code=412, headers=PROTOCOL)
         digest = read_digest(headers.get("repr-digest"))
-        named = file_owners.digest_in(key)
-        if named is not None and digest != named and await self._context.read(self._is_of_member, grant):
-            raise Refusal(
-                "bad_digest",
-                f"cannot upload {key.name!r}: other owners' jobs may use this archive, so Repr-Digest must "
-                "be the digest in its name. Choose another key.",
-            )
         media = headers.get("content-type", FILE).partition(";")[0].strip().lower()
         media = media if media in (FILE, FOLDER) else FILE
         if "content-range" not in headers:
@@ -601,6 +582,21 @@ class FileRoutes(Routes):
                 buffer.clear()
         await self._context.use_storage(_write, file, sha256, bytes(buffer), True)
         return size, sha256.hexdigest()
+
+
+def _key_for(call: Call, key: ObjectKey) -> ObjectKey:
+    """Return the file that a request means by a key, or raise `Refusal` if it is private. Blocks."""
+    if key.storage == JOBS:
+        id = key.name.partition("/")[0]
+        call.plane.check_readable(id)
+        # The files of a deleted job may remain for a while, and no row says whose they were.
+        is_gone = not access.may_change(call.token, None) and call.plane.row_of(id) is None
+        return file_owners.owned(key, call.user) if is_gone else key
+    id = call.body["invocation_id"]
+    # A job reads its owner's keys. Sharing it shares none of the others.
+    if id is None or (call.token is not None and call.token.role == "producer"):
+        return file_owners.owned(key, call.user)
+    return file_owners.owned(key, call.plane.owners_of([id]).get(id))
 
 
 def _names(request: Request, header: str, digest: str, *, default: bool, weakly: bool = False) -> bool:

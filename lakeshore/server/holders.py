@@ -84,7 +84,7 @@ class HolderRoutes(Routes):
         key = (call.ns, holder.worker_id, holder.process)
         if key in self._owners:
             return self._owners[key]
-        owner = await self._context.read(_find_owner, call.plane, holder)
+        owner = await self._context.read(_find_owner, call.plane.whole, holder)
         return remember(self._owners, key, owner, most=_CACHED_OWNERS)
 
 

@@ -127,6 +127,8 @@ class NamespaceStore(Store):
         maker: str | None = None,
         member: str | None = None,
     ) -> None:
+        self.whole = self
+        """The namespace with its private jobs, whose data must not reach the caller."""
         self._member = member
         self._engine, self._ns, self._presence, self._maker = engine, ns, presence, maker
         self._seen: dict[tuple[str, str], float] = {}
@@ -266,6 +268,16 @@ class NamespaceStore(Store):
             if row["worker_id"] in owners:
                 row["owner"] = owners[row["worker_id"]]
         return rows
+
+    def check_readable(self, id: str) -> None:
+        """Raise `Refusal` if the caller may not read a job. See `lakeshore.server.privacy`."""
+
+    def private_among(self, ids: Iterable[str]) -> set[str]:
+        """Return those of the jobs that the caller may not read."""
+        return set()
+
+    def check_content(self, name: str) -> None:
+        """Raise `Refusal` if the caller may not read a content."""
 
     def may_use_id(self, member: str, worker_id: str) -> bool:
         """Return whether a worker id is a member's own, or has not been used by another worker."""

@@ -16,7 +16,6 @@ from starlette.types import Receive, Scope, Send
 from lakeshore.errors import DispatchError
 from lakeshore.operations.ownership import owner_in_key
 from lakeshore.planes import protocol
-from lakeshore.planes.base import Newest
 from lakeshore.planes.contract import (
     CHECKPOINT_SUFFIX,
     MOST_TAGS,
@@ -30,10 +29,11 @@ from lakeshore.planes.contract import (
     invocation_of,
 )
 from lakeshore.planes.limits import LEAST_RATE, Limits, NameLimits
+from lakeshore.planes.owners import SUBMITTER
 from lakeshore.planes.protocol import FINISHED, FRAMES, KEEPALIVE, ROWS
 from lakeshore.planes.schedules import MISSED, Schedule
 from lakeshore.planes.search import Search
-from lakeshore.server import access, legacy, redaction
+from lakeshore.server import access, legacy
 from lakeshore.server.context import PRODUCERS, Call, Routes, Rule, ServerContext, limited, revoked, serves
 from lakeshore.server.fields import (
     Field,
@@ -261,7 +261,7 @@ class ProducerRoutes(Routes):
     @serves(protocol.SUBMIT, PRODUCERS, rule=access.IN_HANDLER, body=SUBMIT, answers=_ID, payload=True)
     async def submit(self, call: Call) -> dict[str, Any]:
         """Submit one job."""
-        job, metadata = _submission(call, call.body), protocol.read_said(call.sent)
+        [job], metadata = await self._submissions(call, [call.body]), protocol.read_said(call.sent)
         if metadata is not None and call.user:  # repeating a submit would attach it to the existing job
             await self._context.read(access.check_jobs, call, [job.id])
         work = call.plane.submitting(call.body["queue"], job, metadata)
@@ -278,9 +278,18 @@ class ProducerRoutes(Routes):
     )
     async def submit_many(self, call: Call) -> dict[str, Any]:
         """Submit many jobs in one transaction."""
-        jobs = [_submission(call, item) for item in call.body["items"]]
+        jobs = await self._submissions(call, call.body["items"])
         ids = await self._context.write(call.plane.submit_many, call.body["queue"], jobs)
         return {"invocation_ids": ids}
+
+    async def _submissions(self, call: Call, bodies: list[dict[str, Any]]) -> list[Submission]:
+        jobs = [_submission(call, body) for body in bodies]
+        parents = {job.parent for job in jobs if job.parent}
+        if not parents or call.token is None or call.token.role != "producer" or call.user:
+            return jobs
+        # A child gets the owner of its parent, and the token without a user must still read its result.
+        owners, tag = await self._context.read(call.plane.owners_of, parents), SUBMITTER + call.token.id
+        return [replace(job, tags=(*job.tags, tag)) if owners.get(job.parent or "") else job for job in jobs]
 
     @serves(
         protocol.AWAIT,
@@ -296,7 +305,7 @@ class ProducerRoutes(Routes):
         """Wait for a job to finish, and return its outcome."""
         context, plane, id = self._context, call.plane, call.body["invocation_id"]
         hold = min(call.body["timeout_s"], context.options.hold)
-        job = await context.read(plane.get, id)
+        job = await context.read(_outcome, plane, id)
         if job is None or job["state"] in TERMINAL or hold <= 0 or context.draining:
             return protocol.outcome_body(job)
         loop = asyncio.get_running_loop()
@@ -305,7 +314,7 @@ class ProducerRoutes(Routes):
         async with context.listening(call, registration) as (waiter, gone):
             while True:
                 waiter.clear()
-                job = await context.read(plane.get, id)
+                job = await context.read(_outcome, plane, id)
                 ended = job is None or job["state"] in TERMINAL
                 if ended and not await context.is_still_valid(call):
                     raise revoked()
@@ -320,17 +329,17 @@ class ProducerRoutes(Routes):
         id = call.names["id"]
         return existing(await self._context.read(call.plane.get, id), id)
 
-    @serves(protocol.ENVELOPE, rule=access.IN_HANDLER, answers=content_of(envelope=data()))
+    @serves(protocol.ENVELOPE, rule=access.READS, answers=content_of(envelope=data()))
     async def envelope(self, call: Call) -> Mapping[str, Any]:
-        """Return a job's envelope; that of another owner lacks the values of environment variables."""
-        return {"envelope": await self._context.read(_envelope, call, call.names["id"])}
+        """Return a job's envelope, or only a description if the job has another owner."""
+        id = call.names["id"]
+        return {"envelope": existing(await self._context.read(call.plane.envelope, id), id)}
 
-    @serves(
-        protocol.POST_MORTEM, PRODUCERS, rule=access.IN_HANDLER, answers=content_of(data=data(default=None))
-    )
+    @serves(protocol.POST_MORTEM, PRODUCERS, rule=access.READS, answers=content_of(data=data(default=None)))
     async def post_mortem(self, call: Call) -> Mapping[str, Any]:
-        """Return the frames of a job's last error to its owner or an admin."""
-        return {"data": await self._context.read(_post_mortem, call, check_id(call.names["id"]))}
+        """Return the frames of a job's last error."""
+        found = await self._context.read(call.plane.post_mortem, call.names["id"])
+        return {"data": found and found[0]}
 
     @serves(protocol.INVOCATIONS, rule=access.READS, query=INVOCATIONS, answers=_LISTED)
     async def invocations(self, call: Call) -> dict[str, Any]:
@@ -554,19 +563,11 @@ class ProducerRoutes(Routes):
             return JournalStream(self._context, call, journal, since, first, stack.pop_all())
 
 
-def _envelope(call: Call, id: str) -> bytes:
-    envelope = existing(call.plane.envelope(id), id)
-    return redaction.envelope_for(call.token, call.plane.owners_of([id]).get(id), envelope)
-
-
-def _post_mortem(call: Call, id: str) -> bytes | None:
-    found = call.plane.post_mortem(id)  # first, since a job that is pruned in between has no owner
-    owners = call.plane.owners_of([id])
-    if id in owners and not redaction.may_read_all(call.token, owners[id]):
-        whose = f"{owners[id]} or an admin" if owners[id] else "a shared token or an admin"
-        message = f"the frames of job {id!r} contain its variables, so only {whose} can read them."
-        raise Refusal("forbidden", message)
-    return found[0] if found is not None and id in owners else None
+def _outcome(plane: NamespaceStore, id: str) -> JobRow | None:
+    job = plane.get(id)
+    if job is not None and "private" in job:
+        raise Refusal(protocol.PRIVATE, job["private"])
+    return job
 
 
 def _cancel(call: Call, id: str, *, withdraw: bool = False) -> bool:
@@ -586,7 +587,6 @@ def _canceller(call: Call, id: str) -> str | None:
 
 def _submission(call: Call, body: Mapping[str, Any]) -> Submission:
     config = body["run_config"]
-    redaction.check_complete(body["args_blob"])
     if key_owner := owner_in_key(config["key"]):  # that user's next cell would receive this job
         access.check_owner(call.token, key_owner, f"key {config['key']!r}")
     return Submission(
@@ -670,8 +670,8 @@ class JournalStream(Response):
                 waiter.clear()
                 try:
                     frames, finished = await context.read(plane.next_frames, journal, self._cursor)
-                except DispatchError:
-                    return False  # the store is unavailable: the client resumes from its cursor
+                except (DispatchError, Refusal):  # the store is unavailable, or the job is no longer shared
+                    return False  # the client resumes from its cursor
                 if frames or finished or not self._follows:
                     continue
                 silence = quiet_since + context.options.keepalive - loop.time()
@@ -729,13 +729,14 @@ class WatchRoutes(Routes):
 
     @serves(
         protocol.NEWEST,
-        rule=access.IN_HANDLER,
+        rule=access.READS,
         body=NEWEST,
         answers=content_of(rows=_ANY_ROW, journals=_ANY_ROW, is_all=flag()),
     )
     async def newest(self, call: Call) -> dict[str, Any]:
         """Return the rows that have changed, and a sample of the new frames."""
-        news = await self._context.read_repeatedly(_newest, call)
+        rows, journals = dict(call.body["rows"]), dict(call.body["journals"])
+        news = await self._context.read_repeatedly(call.plane._read_newest, rows, journals, call.body["most"])
         marked = {id: {"mark": mark, "row": row} for id, (mark, row) in news.rows.items()}
         return {"rows": marked, "journals": news.journals, "is_all": news.is_all}
 
@@ -768,14 +769,6 @@ class WatchRoutes(Routes):
         if not await context.is_still_valid(call):
             raise revoked()
         return news
-
-
-def _newest(call: Call) -> Newest:
-    news = call.plane.newest(dict(call.body["rows"]), dict(call.body["journals"]), most=call.body["most"])
-    for _, job in news.rows.values():
-        if job is not None and (envelope := job.get("envelope")):
-            job["envelope"] = redaction.envelope_for(call.token, job.get("owner"), envelope)
-    return news
 
 
 def _timed_news(

@@ -9,9 +9,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from lakeshore.errors import DispatchError
+from lakeshore.planes.owners import WITHHELD
 from lakeshore.planes.schedules import Schedule, submissions_for
-from lakeshore.server import access, redaction
+from lakeshore.server import access
 from lakeshore.server.context import Call
+from lakeshore.server.namespaces import NamespaceStore
+from lakeshore.wire.envelope import stored_envelope
 
 
 class CallerSchedules:
@@ -20,13 +23,13 @@ class CallerSchedules:
     def __init__(self, call: Call) -> None:
         self._token = call.token
         self._user = call.user
-        self._plane = call.plane
+        self._plane = call.plane.whole
+        self._readable = call.plane
         self._prefix = "" if call.user is None else f"{call.user}/"
 
     def listed(self) -> list[Schedule]:
         """Return all schedules, sorted by the names that the caller uses."""
-        named = sorted(self._by_name().items())
-        return [replace(stored, name=name, envelope=self._readable(stored)) for name, stored in named]
+        return [replace(each, name=name) for name, each in sorted(self._by_name(self._readable).items())]
 
     def set(self, schedule: Schedule) -> float:
         """Add or replace a schedule."""
@@ -36,7 +39,7 @@ class CallerSchedules:
         """Add or replace a schedule if the stored one has the envelope `expected`."""
         stored = self._find(schedule.name)
         # The client retries until it succeeds, so compare with what the caller was able to read.
-        if stored is not None and expected == self._readable(stored):
+        if stored is not None and expected == self._by_name(self._readable)[schedule.name].envelope:
             expected = stored.envelope
         return self._plane.swap_schedule(self._to_store(schedule), expected)
 
@@ -57,11 +60,8 @@ class CallerSchedules:
             self._plane.submit_many(stored.queue, submissions_for(stored, id))
         return stored is not None
 
-    def _readable(self, stored: Schedule) -> bytes:
-        return redaction.envelope_for(self._token, stored.owner, stored.envelope)
-
-    def _by_name(self) -> dict[str, Schedule]:
-        stored = self._plane.schedules()
+    def _by_name(self, plane: NamespaceStore) -> dict[str, Schedule]:
+        stored = plane.schedules()
         named = {each.name.removeprefix(self._prefix): each for each in stored if each.owner == self._user}
         for other in (each for each in stored if each.owner != self._user):
             name = other.name
@@ -72,7 +72,7 @@ class CallerSchedules:
 
     def _find(self, name: str) -> Schedule | None:
         """Return the stored schedule that the caller knows by this name."""
-        found = self._by_name().get(name)
+        found = self._by_name(self._plane).get(name)
         if found is not None:
             access.check_owner(self._token, found.owner, f"schedule {found.name!r}")
         return found
@@ -80,7 +80,8 @@ class CallerSchedules:
     def _to_store(self, schedule: Schedule) -> Schedule:
         """Give a schedule its stored name and its owner. A replaced schedule keeps its owner."""
         stored = self._find(schedule.name)
-        redaction.check_complete(schedule.envelope)
+        if WITHHELD in getattr(stored_envelope(schedule.envelope), "fn", ()):
+            raise DispatchError("this only describes another user's job. Ask its owner to schedule it.")
         if stored is not None:
             return replace(schedule, name=stored.name, owner=stored.owner)
         name = self._prefix + schedule.name

@@ -34,6 +34,7 @@ from lakeshore.server.fields import (
 )
 from lakeshore.server.namespaces import IdempotencyKey, NamespaceStore, Presence, stem_of
 from lakeshore.server.openapi import content_of
+from lakeshore.server.privacy import job_of_journal
 from lakeshore.server.producer import HOLD
 from lakeshore.states import State
 
@@ -190,13 +191,11 @@ _COMMANDS: Final = several(
 _ENDED: Final = content_of(ok=flag(), commands=_COMMANDS)
 _MANY_ENDED: Final = content_of(commands=_COMMANDS, refused=nested(Fields()))
 _APPENDED: Final = content_of(seq=whole(), duplicate=flag())
-_DELETIONS: Final = "lakeshore.deletions."
-"""The start of `worker.children.keeper.deletions_topic`, which makes a worker drop the objects of a job."""
 
 
 def _check_post(call: Call) -> None:
     """Let a member post to any topic, except those that belong to the job of another owner."""
-    if job := stem_of(call.body["invocation_id"].removeprefix(_DELETIONS)):
+    if job := stem_of(job_of_journal(call.body["invocation_id"])):
         access.check_jobs(call, [job])
 
 

@@ -45,7 +45,7 @@ def test_a_member_interrupts_and_debugs_only_their_own_jobs(lab):
     assert alice.run(cell).error == "ZeroDivisionError"
     assert debug(alice, "p note")[1] == "'only-for-alice'"
     cell_job = alice.value("_lakeshore")
-    assert b"only-for-alice" not in everything_of(bob.plane, cell_job)
+    assert b"only-for-alice" not in everything_of(lab.plane("service"), cell_job)
     for each in (job, cell_job):
         assert b"only-for-alice" in lab.plane("admin").post_mortem(each)[0]
         for name in ("bob", "service"):

@@ -50,7 +50,7 @@ def test_two_members_run_the_same_notebook(lab):
         assert "replaced" not in seen.text
 
 
-def test_members_see_each_others_jobs_without_the_variables(lab):
+def test_a_shared_job_is_readable_without_its_variables(lab):
     start_worker(lab)
     alice, bob = lab.notebook("alice"), lab.notebook("bob")
     for member in (alice, bob):
@@ -63,6 +63,11 @@ def test_members_see_each_others_jobs_without_the_variables(lab):
         assert alice.ok("n = 0", cell, "n") == str(len(SECRET))
         id = ast.literal_eval(alice.ok("str(_lakeshore)"))
         assert SECRET.encode() in lab.plane("alice").envelope(id)
+        for command in ("logs", "result", "load", "fetch", "fetch --project p"):
+            assert f"Ask alice to run: lakeshore share {id}" in bob.run(f"%lakeshore {command} {id}").text
+        assert "HF_TOKEN" not in bob.ok(f"%lakeshore show {id}")
+        alice.ok("%lakeshore share _lakeshore")
+        assert "HF_TOKEN" in bob.ok(f"%lakeshore show {id}")
         plane = lab.plane("bob")
         journals = {id + suffix: (-1, False) for suffix in ("", *SIBLINGS)}
         read = plane.envelope(id), plane.newest({id: None}, {}, most=2), plane.look(journals, {}, hold=0)
@@ -70,6 +75,8 @@ def test_members_see_each_others_jobs_without_the_variables(lab):
         assert "alice" in bob.ok(f"%lakeshore show {id}")
         assert "succeeded" in bob.run(f"%lakeshore stream {id} --text --wait").text
     assert bob.ok(f"%lakeshore load {id} --allow-pickled", "n") == str(len(SECRET))
+    assert lab.shell("alice", "unshare", id).returncode == 0
+    assert "is private" in lab.shell("bob", "logs", id).stderr
     alice.ok("%lakeshore release")
     bob.ok("del n", run)
     assert states_of(lab, "bob") == ["succeeded"]
@@ -86,8 +93,9 @@ def test_members_cannot_read_each_others_notification_addresses(lab):
         (schedule,) = plane.schedules()
         for envelope in (plane.envelope(notice), schedule.envelope):
             assert (SECRET.encode() in envelope) == (member == "alice")
-    assert "hidden from other users" in lab.shell("bob", "show", notice).stdout
-    with pytest.raises(DispatchError, match="a copy of another user's job"):
+    queue.share(notice)
+    assert SECRET.encode() not in plane.envelope(notice)
+    with pytest.raises(DispatchError, match="only describes another user's job"):
         plane.set_schedule(replace(schedule, name="copy"))
 
 
@@ -98,7 +106,7 @@ def test_the_children_of_a_job_inherit_its_owner(lab):
         return str(SyncQueue("children", dispatch=HttpDispatch(url, token=token)).submit(1))
 
     start_worker(lab)
-    token = lab.shell("server", "token", "create").stdout.strip()
+    token = lab.shell("server", "token", "create", "--role", "producer").stdout.strip()
     queue = lab.queue("alice")
     child = queue.result(queue.submit(thunk(submit_child, lab.url, token)), timeout=120)
     assert queue.status(child)["owner"] == "alice"

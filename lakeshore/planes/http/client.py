@@ -495,6 +495,8 @@ class HttpClient:
         message = self._one_line(message)[:2000]
         if code == protocol.WRONG_VERSION:
             return DispatchError(f"cannot use {url}: {message}", subject=verb)
+        if code == protocol.PRIVATE:
+            return DispatchError(message)
         if status == 413:
             limit = message or f"the default limit is {BODY_LIMIT:,} bytes"
             refusal = DispatchError(

@@ -63,6 +63,9 @@ DELETE FROM content_use WHERE ns = :ns AND owner = :owner AND kind = :kind AND n
 -- name: is_used
 SELECT 1 FROM content_use WHERE ns = :ns AND name = :name LIMIT 1;
 
+-- name: uses_of
+SELECT kind, owner FROM content_use WHERE ns = :ns AND name = :name;
+
 -- name: content_names
 SELECT name FROM content WHERE ns = :ns;
 

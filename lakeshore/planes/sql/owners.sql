@@ -9,6 +9,14 @@ SELECT listed.id, (SELECT i.owned_by FROM invocation i WHERE i.ns = :ns AND i.id
 -- include: listed_ids
 ) AS listed WHERE (SELECT 1 FROM invocation i WHERE i.ns = :ns AND i.id = listed.id) = 1;
 
+-- name: readers_of
+-- Like owners_of, with the tags, which say who else may read a job.
+SELECT listed.id, (SELECT i.owned_by FROM invocation i WHERE i.ns = :ns AND i.id = listed.id) AS owned_by, (
+    SELECT string_agg(name, ',') FROM tag
+    WHERE tag.seq = (SELECT i.seq FROM invocation i WHERE i.ns = :ns AND i.id = listed.id)) AS tags FROM (
+-- include: listed_ids
+) AS listed WHERE (SELECT 1 FROM invocation i WHERE i.ns = :ns AND i.id = listed.id) = 1;
+
 -- name: of_top_priority
 FROM invocation WHERE ns = :ns AND queue = :queue AND state = 'queued' AND coalesce(not_before, -1) < 0
     AND priority = (SELECT priority FROM first_ready)

@@ -209,7 +209,7 @@ class Page(Routes):
     )
     async def change_schedule(self, call: Call) -> dict[str, Any]:
         """Run, pause, resume or remove a schedule."""
-        plane, name, action = call.plane, call.query["name"], call.query["do"]
+        plane, name, action = call.plane.whole, call.query["name"], call.query["do"]
         if action == "run":
             return {"ok": await self._context.write(actions.run_schedule, plane, name) is not None}
         return {"ok": await self._context.write(actions.change_schedule, plane, name, action)}
@@ -232,7 +232,7 @@ class Page(Routes):
         context.allowed(token, ns, EVERYONE)
         sees_all = token is None or token.ns == EVERYWHERE
         namespaces = await context.read(context.namespaces) if sees_all else []
-        plane = context.plane(ns)
+        plane = context.readable(ns, token)
         if query["job"]:
             name, content = "job.html", await context.read(job, plane, query["job"])
         elif query["compare"] or query["sweep"] or query["runs"]:

@@ -172,6 +172,8 @@ def job(plane: NamespaceStore, id: str) -> dict[str, Any]:
 
 def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any]:
     """Return the content for a comparison of the listed jobs, or of one job's sweep or its cell's runs."""
+    for id in filter(None, (query["sweep"], query["runs"])):
+        plane.check_readable(id)
     if query["sweep"]:
         row = _row_of(plane, query["sweep"])
         if (members := Members.of(listed_envelope(plane, row["id"]))) is None:
@@ -195,6 +197,11 @@ def comparison(plane: NamespaceStore, query: Mapping[str, str]) -> dict[str, Any
     else:
         ids = list(dict.fromkeys(query["compare"].split()))
         title = f"Comparison of {len(ids)} {plural(len(ids), 'job')}"
+    # The readers keep what they have read, also of a job that is no longer shared.
+    private = plane.private_among(ids)
+    if private:
+        ids = [id for id in ids if id not in private]
+        title += f", without {len(private)} private {plural(len(private), 'job')}"
     hidden = frozenset(map(int, re.findall("[0-9]{1,6}", query["hide"])))
     wanted = Arrangement(query["metric"], query["by"], query["sort"], hidden, query["rank"])
     compared = plane.followed.compared(ids, wanted)

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 from lakeshore import wire
 from lakeshore.base.locks import Lock
 from lakeshore.base.switches import quick_switches
-from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable
+from lakeshore.errors import ClaimLost, DispatchError, NotSupported, PlaneUnavailable, UnknownInvocation
 from lakeshore.metrics.numbers import Progress
 from lakeshore.operations.frames import frames_so_far
 from lakeshore.operations.rewinds import rewind_item
@@ -37,6 +37,7 @@ from lakeshore.planes.contract import (
     Claimed,
     Plane,
 )
+from lakeshore.planes.owners import may_read, privacy_of
 from lakeshore.queues.stream import Stream
 from lakeshore.wire.large import cut
 from lakeshore.worker.display import log_item
@@ -511,6 +512,11 @@ class Journals:
 
     def _pieces_of(self, id: str) -> Iterator[bytes]:
         what = f"reading the result of job {id}"
+        # A shared worker can read all jobs, but must not hand one to a job of another member.
+        user = self._job.claimed.owner
+        row = None if user is None else self._retrying(partial(self._plane.get, id), what)
+        if row is not None and not may_read(user, row.get("owner"), row.get("tags", ())):
+            raise UnknownInvocation(privacy_of(id, row.get("owner")))
         read = partial(self._plane.result, id, timeout=0)
         packed = self._retrying(read, what)
         packed = bytes(packed)  # drop the link to the content store, because the job maps the content itself

@@ -156,9 +156,9 @@ def result_of(state: RunState, id: str) -> Any:
         return state.sink.result_of(id, read)
     except UnknownInvocation:
         raise UnknownInvocation(
-            f"result_of() cannot return the result of job {id}, because that job was pruned (deleted "
-            "after it finished). Submit a replacement for the pruned job. Then submit the dependent job "
-            "again, passing the replacement's id to result_of()."
+            f"result_of() cannot return the result of job {id}, because that job was pruned, or is "
+            "another member's private job. Replace that job, or have its owner share it. Then submit the "
+            "dependent job again."
         ) from None
 
 

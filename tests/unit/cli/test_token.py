@@ -14,6 +14,7 @@ from lakeshore.cli.app import run
 from lakeshore.errors import DispatchError
 from lakeshore.server.tokens import EVERYWHERE, Tokens
 
+SERVICE = ("--role", "producer")
 CHOSEN = "lsk_" + "a1B2_-" * 8
 
 
@@ -72,10 +73,13 @@ def test_a_weak_or_malformed_token_is_rejected(text: str) -> None:
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (["token", "create", "--token-file", "{none}"], "--token-file.*{none}.*No such file"),
-        (["token", "create", "--token-file", "{two}"], r"--token-file.*{two}.*\b2\b"),
-        (["token", "create", "--token-file", "{bytes}"], "--token-file.*{bytes}.*UTF-8"),
-        (["token", "create", "--token-file", "{file}", "--expires", "30d"], "--expires.*--token-file"),
+        (["token", "create", *SERVICE, "--token-file", "{none}"], "--token-file.*{none}.*No such file"),
+        (["token", "create", *SERVICE, "--token-file", "{two}"], r"--token-file.*{two}.*\b2\b"),
+        (["token", "create", *SERVICE, "--token-file", "{bytes}"], "--token-file.*{bytes}.*UTF-8"),
+        (
+            ["token", "create", *SERVICE, "--token-file", "{file}", "--expires", "30d"],
+            "--expires.*--token-file",
+        ),
         (["token", "list", "--store", "x.sqlite", "--store-file", "{file}"], "--store-file"),
         (["token", "list", "--store-file", "{none}"], "--store-file.*{none}.*No such file"),
         (["serve", "--no-auth", "--admin-token-file", "{file}"], "--admin-token-file.*--no-auth"),
@@ -96,7 +100,9 @@ def test_an_invalid_secret_file_is_reported(
     assert CHOSEN not in err and "hunter2" not in err
 
 
-@pytest.mark.parametrize("words", [["create"], ["list"], ["revoke", "3f0c"]], ids=lambda words: words[0])
+@pytest.mark.parametrize(
+    "words", [["create", *SERVICE], ["list"], ["revoke", "3f0c"]], ids=lambda words: words[0]
+)
 def test_token_commands_need_a_store_not_a_url(
     home: Path,
     tmp_path: Path,
@@ -112,19 +118,19 @@ def test_token_commands_need_a_store_not_a_url(
         assert out == ""
         assert "--store PATH" in err
     assert not (home / "dispatch.sqlite").exists()
-    assert run(["token", "create", "--store", str(tmp_path / "jobs.sqlite")]) == 0
+    assert run(["token", "create", *SERVICE, "--store", str(tmp_path / "jobs.sqlite")]) == 0
 
 
 def test_an_expiry_needs_a_unit_and_is_printed(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for age in ("30", "30.5"):
-        assert run(["token", "create", "--expires", age]) == 2
+        assert run(["token", "create", *SERVICE, "--expires", age]) == 2
         out, err = capsys.readouterr()
         assert out == ""
         assert f"--expires '{age}'" in err and f"{age}d" in err
-    assert run(["token", "create", "--expires", "0"]) == 2
+    assert run(["token", "create", *SERVICE, "--expires", "0"]) == 2
     assert re.search("--expires.*'0'", capsys.readouterr().err)
     assert not (home / "dispatch.sqlite").exists()
-    assert run(["token", "create", "--expires", "30d"]) == 0
+    assert run(["token", "create", *SERVICE, "--expires", "30d"]) == 0
     end = time.strftime("%Y-%m-%d", time.localtime(time.time() + 30 * 86400))
     assert end in capsys.readouterr().err
 
@@ -139,14 +145,17 @@ def test_only_create_makes_a_new_store(
             assert run(["token", *words, *store]) == 3
             assert f"{str(path)!r} not found" in capsys.readouterr().err
             assert not path.exists()
-    assert run(["token", "create", "--store", str(at)]) == 0
+    assert run(["token", "create", *SERVICE, "--store", str(at)]) == 0
     assert f"new store: {at}\n" in capsys.readouterr().err
-    assert run(["token", "create", "--store", str(at), "--name", "the gpu box"]) == 0
+    assert run(["token", "create", *SERVICE, "--store", str(at), "--name", "the gpu box"]) == 0
     assert "new store" not in capsys.readouterr().err
 
 
 def test_the_token_list_has_column_headers(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["token", "create", "--name", "the gpu box", "--expires", "2d", "--namespace", "team"]) == 0
+    assert (
+        run(["token", "create", *SERVICE, "--name", "the gpu box", "--expires", "2d", "--namespace", "team"])
+        == 0
+    )
     capsys.readouterr()
     assert run(["token", "list"]) == 0
     head, row = capsys.readouterr().out.splitlines()
@@ -158,7 +167,10 @@ def test_the_token_list_has_column_headers(home: Path, capsys: pytest.CaptureFix
 
 def test_a_store_named_by_a_file(home: Path, file: Path, tmp_path: Path) -> None:
     (tmp_path / "store").write_text(f"sqlite:///{tmp_path / 'jobs.sqlite'}\n")
-    assert run(["token", "create", "--token-file", str(file), "--store-file", str(tmp_path / "store")]) == 0
+    assert (
+        run(["token", "create", *SERVICE, "--token-file", str(file), "--store-file", str(tmp_path / "store")])
+        == 0
+    )
     assert (tmp_path / "jobs.sqlite").exists()
     assert not (home / "dispatch.sqlite").exists()
 
@@ -180,3 +192,11 @@ def test_a_token_is_changed_as_the_guide_says(
     assert run(["token", "revoke", old, *at]) == 0
     with Dispatch(tmp_path / "jobs.sqlite") as plane:
         assert {token.id: token.live for token in Tokens(plane).list()} == {new: True, old: False}
+
+
+def test_a_token_without_an_owner_must_be_requested(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["token", "create"]) == 2
+    assert re.search("--user NAME.*--role producer", capsys.readouterr().err)
+    assert not (home / "dispatch.sqlite").exists()
+    assert run(["token", "create", *SERVICE]) == 0
+    assert "without an owner" in capsys.readouterr().err

@@ -1,19 +1,21 @@
-"""A personal producer token changes nothing of another owner, and reads none of their variables."""
+"""A personal producer token changes nothing of another owner, and reads only what they have shared."""
 
 import contextlib
+import hashlib
+import io
 import json
 import re
-from dataclasses import replace
 
 import pytest
 from support.waiting import wait_until
 
-from lakeshore import DispatchError, HttpDispatch, SyncQueue, thunk, wire
+from lakeshore import DispatchError, HttpDispatch, InvocationFailed, SyncQueue, result_of, thunk, wire
 from lakeshore.ids import new_id
 from lakeshore.planes import protocol
 from lakeshore.planes.content.store import Use
-from lakeshore.planes.contract import KINDS
+from lakeshore.planes.contract import KINDS, SIBLINGS
 from lakeshore.planes.holders import Holder
+from lakeshore.planes.owners import SHARED
 from lakeshore.planes.schedules import Schedule
 from lakeshore.server.tokens import digest
 from lakeshore.wire.content import name_of
@@ -88,8 +90,8 @@ def requests_against(schedule):
     add(200, "search-many", {"searches": [{"name": "train"}]})
     add(200, "invocations/{id} " + below("invocations/{id}", "envelope needs ahead"), *jobs)
     add(200, "journals/read journals/newest", {"rows": rows, "most": 2})
-    add(200, "producer/await", claim)
-    add(200, "producer/invocations/{id}/result/stream", {"id": "running", "wait": "0"})
+    add(403, "producer/await", claim)
+    add(403, "producer/invocations/{id}/result/stream", {"id": "running", "wait": "0"})
 
     add(409, "producer/submit", new)
     add(403, "producer/submit", {**new, "args_blob": call_envelope(), "function": "other"})
@@ -113,7 +115,8 @@ def requests_against(schedule):
     add(403, "delete-unknown-files", {"older_than": 0})
     add(200, "content/hold content/release", upload, {**upload, "owner": "upload/alice"})
     add(403, "content/hold content/release", *held)
-    add(200, below("content", "read check write bytes"), {"name": CONTENT, "start": 0, "bytes": b"other"})
+    add(200, below("content", "check write bytes"), {"name": CONTENT, "start": 0, "bytes": b"other"})
+    add(403, "content/read", {"name": CONTENT, "start": 0})
 
     add(403, "storages/{name}/presign", {"name": "jobs", "key": "running/model.pt", "operation": "put"})
     add(403, "/v1/files/{signed}", {"signed": "forged"})
@@ -180,10 +183,10 @@ def test_no_route_lets_a_member_change_or_expose_the_work_of_another_owner(serve
     fence = worker.claim("gpu", "w", lease=3600).fence
     for journal in ("running", "running.log"):
         worker.journal_append(journal, None, b"frame", worker_id="w", fence=fence)
-    victim.submit("gpu", call_envelope(), id="queued")
+    victim.content_store.put(Use("upload", "upload"), {CONTENT: Source.of(DATA)})
+    victim.submit("gpu", call_envelope(content=(CONTENT,)), id="queued")
     victim.journal_append("topic", None, b"post")
     victim.set_schedule(Schedule(name="nightly", queue="gpu", cron=YEARLY, envelope=call_envelope()))
-    victim.content_store.put(Use("upload", "upload"), {CONTENT: Source.of(DATA)})
     holder = Holder("w", "gpu", "host", "kernel", 1)
     worker.report_holder(holder)
     before = state_of(server)
@@ -245,19 +248,148 @@ def test_a_dependency_gives_no_power_over_the_other_job(client):
     assert bob.status(second)["state"] == "cancelled"
 
 
-def test_only_the_owner_admins_and_workers_read_variables(client):
-    alice = client("alice")
-    alice.content_store.put(Use("upload", "upload"), {CONTENT: Source.of(DATA)})
-    readers = alice, client("eve", "admin"), client(None, "worker"), client("bob"), client(None)
-    for envelope in (call_envelope(), cell_envelope(), call_envelope(CONTENT, (CONTENT,))):
-        id = alice.submit("gpu", envelope, id=new_id())
-        copies = [reader.envelope(id) for reader in readers]
-        assert copies[:3] == [envelope] * 3
-        assert not re.search(f"{SECRET}|{CONTENT}".encode(), b"".join(copies[3:]))
-        with pytest.raises(DispatchError, match="cannot run"):
-            readers[3].submit(
-                "gpu", replace(wire.Envelope.from_bytes(copies[3]), id="copy").to_bytes(), id="copy"
-            )
+MARKER = "m4rker"
+PARTS = (
+    "argument source key tag result error traceback value log metric checkpoint variable frames data file "
+    "named-file code schedule"
+).split()
+
+
+def plant_markers(owner, worker):
+    """Put a marker into every part of two jobs, and return the name of their content."""
+
+    def mark(part):
+        return f"{MARKER}-{part};"
+
+    def put(plane, storage, key, part, **claim):
+        data = mark(part).encode()
+        plane.put_file(storage, key, io.BytesIO(data), len(data), hashlib.sha256(data).hexdigest(), **claim)
+
+    data = mark("data").encode()
+    name = name_of(Source.of(data))
+    owner.content_store.put(Use("upload", "upload"), {name: Source.of(data)})
+    cfg = {"name": "train", "origin": {"cell": "1", "source": f"%%lakeshore submit\n{mark('source')}"}}
+    fn = {"kind": "pickle", "qualname": "train", "parcel": {"environment": {"variables": SECRET}}}
+    for id in ("failed", "done"):
+        arguments = wire.pack([]), wire.pack({"note": mark("argument")})
+        envelope = wire.Envelope(id, fn, *arguments, cfg=cfg, content=(name,)).to_bytes()
+        owner.submit("gpu", envelope, id=id, key=mark("key") + id, tags=[mark("tag")])
+        claim = {"worker_id": "w", "fence": worker.claim("gpu", "w").fence}
+        for suffix, part in {"": "value", ".log": "log", ".variables": "variable"}.items():
+            worker.journal_append(id + suffix, None, *wire.value_frames({mark(part): 1.5}), **claim)
+        for suffix, part in {".progress": "metric", ".checkpoint": "checkpoint"}.items():
+            worker.journal_append(id + suffix, None, *wire.value_frames(mark(part)), **claim)
+        put(worker, "jobs", f"{id}/model.pt", "file", claim=(id, claim["fence"]))
+        put(worker, "files", "model.pt", "named-file", claim=(id, claim["fence"]))
+        if id == "done":
+            worker.ack(id, result=wire.pack(mark("result")), **claim)
+        else:
+            worker.save_post_mortem(id, data=mark("frames").encode(), **claim)
+            error = {"type": "Error", "message": mark("error"), "traceback": mark("traceback")}
+            worker.nack(id, error=error, retry=False, **claim)
+    put(owner, "code", f"{'0' * 64}.tar.gz", "code")
+    scheduled = wire.Envelope("x", fn, wire.pack([mark("schedule")]), wire.pack({})).to_bytes()
+    owner.set_schedule(Schedule(name="nightly", queue="gpu", cron=YEARLY, envelope=scheduled))
+    return name
+
+
+def markers_read_by(server, token, content):
+    """Request every route and page with fields that name the marked jobs, and return the markers found."""
+    reads = [{"jobs": "1"}, {"compare": "failed done"}, {"find": "train"}, {}]
+    for id in ("failed", "done"):
+        reads += [{view: id} for view in ("job", "sweep", "runs")]
+        journals = [id + suffix for suffix in ("", *SIBLINGS)]
+        reads += [{"id": journal, "invocation_id": id, "wait": "0"} for journal in journals]
+        reads.append({"rows": [[id, None]], "journals": [[each, -1] for each in journals], "most": 9})
+        reads.append({"rows": [[id, None]], "journals": [[each, -1, False] for each in journals]})
+        files = ("jobs", f"{id}/model.pt"), ("files", "model.pt"), ("code", f"{'0' * 64}.tar.gz")
+        reads += [{"name": name, "key": key, "operation": "get", "invocation_id": id} for name, key in files]
+    reads += [{"kind": "upload", "owner": "own", "names": [content], "name": content, "start": 0}]
+    reads += [{"searches": [{"name": "train"}], "queue": "gpu", "worker_id": "own", "timeout_s": 0}]
+    text = b""
+    for path, operations in server.get("/openapi.json").json()["paths"].items():
+        if re.search("/(cancel|withdraw|requeue|resume|trim)$", path):  # the owner would change the jobs
+            continue
+        for method, operation in operations.items():
+            body = next(iter(operation.get("requestBody", {}).get("content", {}).values()), {})
+            known = {each["name"] for each in operation["parameters"]}
+            known |= body.get("schema", {}).get("properties", {}).keys()
+            relevant = {
+                repr(found := {key: each[key] for key in each if key in known}): found for each in reads
+            }
+            for fields in relevant.values():
+                if set(re.findall(r"{(\w+)}", path)) <= {"ns", *fields}:
+                    response = send(server, (token, ""), method, path, operation, fields)
+                    text += response.content
+                    if path.endswith("/presign") and response.status_code == 200:
+                        text += server.http.get(response.json()["url"]).content
+    parts = set(re.findall(f"{MARKER}-([a-z-]+);", text.decode("latin-1")))
+    return parts | ({"environment"} if SECRET.encode() in text else set())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("owner", ["alice", None])
+def test_a_job_is_private_until_its_owner_shares_it(server, owner):
+    tokens = {user: server.token("producer", user=user) for user in ("alice", "bob", None)}
+    with (
+        contextlib.closing(HttpDispatch(server.url, token=tokens[owner])) as plane,
+        contextlib.closing(HttpDispatch(server.url, token=server.token("worker"))) as worker,
+    ):
+        content = plant_markers(plane, worker)
+        # The keys without an owner are for everybody, like the datasets of `lakeshore put`.
+        public = set() if owner else {"named-file", "code"}
+        assert markers_read_by(server, tokens[owner], content) == {*PARTS, "environment"}
+        assert markers_read_by(server, tokens["bob"], content) == public
+        assert not owner or not markers_read_by(server, tokens[None], content)
+
+        queue = SyncQueue("gpu", dispatch=plane)
+        queue.share("failed", "done")
+        shared = markers_read_by(server, tokens["bob"], content)
+        assert shared == set(PARTS) - {"named-file", "code", "schedule"} | public
+        queue.unshare("failed", "done")
+        assert markers_read_by(server, tokens["bob"], content) == public
+
+
+def test_a_search_does_not_reveal_the_arguments_or_tags_of_a_private_job(client):
+    alice, bob = (SyncQueue("gpu", dispatch=client(name)) for name in ("alice", "bob"))
+    own = bob.submit(thunk(round, 1.5, ndigits=3), tags=["x"])
+    others = [alice.submit(thunk(round, 1.5, ndigits=3), tags=["x"]) for _ in range(3)]
+    for search in ({"tags": ["x"]}, {"args": {"ndigits": 3}}):
+        assert [row["id"] for row in bob.invocations(limit=2, **search)] == [own]
+        assert len(alice.invocations(**search)) == 3
+    assert [row["id"] for row in bob.invocations(name="round")] == [*reversed(others), own]
+
+
+def test_a_stream_stops_when_its_job_is_no_longer_shared(client):
+    alice, bob, worker = client("alice"), client("bob"), client(None, "worker")
+    alice.submit("gpu", b"e", id="job", tags=[SHARED])
+    claim = {"worker_id": "w", "fence": worker.claim("gpu", "w").fence}
+    worker.journal_append("job", None, b"first", **claim)
+    frames = bob.journal_read("job", timeout=60)
+    assert next(frames) == (0, b"first")
+    alice.tag("job", remove=[SHARED])
+    worker.journal_append("job", None, b"second", **claim)
+    with pytest.raises(DispatchError, match="belongs to alice, and is private"):
+        next(frames)
+
+
+def test_a_shared_worker_gives_a_job_no_private_result(client):
+    alice, bob = (SyncQueue("gpu", dispatch=client(name)) for name in ("alice", "bob"))
+    with SyncQueue("gpu", dispatch=client(None, "worker")).worker(allow_pickled=True, retries=0):
+        first = alice.submit(thunk(lambda: 8))
+        assert alice.result(first, timeout=60) == 8
+        with pytest.raises(InvocationFailed, match="private"):
+            bob.result(bob.submit(thunk(lambda x: x, result_of(first))), timeout=60)
+        alice.share(first)
+        assert bob.result(bob.submit(thunk(lambda x: x, result_of(first))), timeout=60) == 8
+
+
+def test_a_token_without_a_user_reads_the_children_that_it_has_submitted(client):
+    alice, service, other = client("alice"), client(None), client(None)
+    alice.submit("gpu", b"e", id="parent")
+    service.submit("gpu", b"e", id="child", parent="parent")
+    rows = [plane.get(id) for plane in (service, other, alice) for id in ("parent", "child")]
+    assert ["private" in row for row in rows] == [True, False, True, True, False, False]
 
 
 def test_each_member_has_their_own_schedule_names(server, client):
