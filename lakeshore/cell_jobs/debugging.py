@@ -153,6 +153,12 @@ def _stored_frames(shell: Any, plane: Plane, id: str) -> RebuiltFrames:
     found = post_mortems.read(plane, row)
     if found is None:
         raise DispatchError(shorten_ids(f"there are no frames to debug, because job {id} {_why_none(row)}"))
+    if isinstance(found.frames, dict):
+        if "like" not in found.frames:
+            raise DispatchError(f"the frames of this job could not be stored: {found.frames.get('problem')}")
+        note = f"job {id} has failed at the same place as earlier jobs, and only those have kept their frames"
+        say([shorten_ids(f"{note}. To get its own, repeat it with %lakeshore rerun {id}")])
+        return _stored_frames(shell, plane, found.frames["like"])
     subject = f"job {id}"
     if found.attempt == row["attempt"] and row["state"] != State.RUNNING:
         subject += f" ({visible(first_line(row['error'] or '', 200))})"
@@ -175,10 +181,7 @@ def _why_none(row: JobRow) -> str:
     error = visible(first_line(row["error"] or "", 200))
     if 'File "' not in (row["traceback"] or ""):
         return f"did not end with an exception in its own code: {error}"
-    return (
-        "has stored none. Calls of executors and whole notebooks never do, and neither do older workers or "
-        f"control planes. The job ended with {error}"
-    )
+    return f"has stored none. Calls of executors and whole notebooks never do. The job ended with {error}"
 
 
 def _ends_in_magic(last: TracebackType | None, magic: CodeType, namespace: dict[str, Any]) -> bool:

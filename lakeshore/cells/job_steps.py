@@ -83,7 +83,7 @@ from lakeshore.wire.parcel_records import ERROR, FRAMES, MODULES, SHELL, VALUE, 
 from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.children import gpu_use
 from lakeshore.worker.children.gpu_use import GPU_LIBRARIES
-from lakeshore.worker.output import Sink
+from lakeshore.worker.output import Sink, failed_like
 from lakeshore.worker.running import project_view
 
 if TYPE_CHECKING:
@@ -114,7 +114,7 @@ def run_steps(parts: list[Any], cell: Cell, result: str | None, sink: Sink) -> A
             notes = _load(shell, cell, Parcel.read(cell["records"], parts), variables, sink, snapshot)
             shell.results = None if result is None else []
             error = _execute(shell, cell, variables, sink, notes, snapshot)
-            if error is not None and not isinstance(error, JobCancelled):
+            if error is not None and not isinstance(error, JobCancelled) and not failed_like(error):
                 with tolerating("record the frames of the error"):
                     record_early(error)
             value = None if error is not None or result is None else _result(shell, result)
@@ -394,7 +394,7 @@ def _execute(
     if returned_modules:
         others[MODULES] = returned_modules
     notes += modules.notes()
-    others |= _value_and_error(shell, cell, error)
+    others |= _value_and_error(shell, error)
     split = Split(sink.content.is_possible, sink.content.folder)
     with without_collections():
         ending, parcel = variables.finish(others, cell["count"], sink.holder, split)
@@ -428,12 +428,12 @@ def _execute(
     return error
 
 
-def _value_and_error(shell: JobShell, cell: Cell, error: BaseException | None) -> dict[str, Any]:
+def _value_and_error(shell: JobShell, error: BaseException | None) -> dict[str, Any]:
     """Return the cell's last value, its error and the error's frames, by their names in a parcel."""
     found = {VALUE: shell.values[0]} if shell.values else {}
     if error is not None and not isinstance(error, JobCancelled):
         found[ERROR] = error
-        if not cell.get("has_owner"):  # other members can read the parcel
+        if not failed_like(error):
             with tolerating("record the frames of the error"):
                 found[FRAMES] = frames_of(error, shell.user_ns)
     return found
@@ -452,7 +452,7 @@ def _store_without_changes(
     shell: JobShell, cell: Cell, variables: JobVariables, sink: Sink, error: BaseException | None
 ) -> None:
     """Store only how a cell has ended. Its other changes would not match the tensors that were lost."""
-    ending, parcel = variables.discard(_value_and_error(shell, cell, error))
+    ending, parcel = variables.discard(_value_and_error(shell, error))
     _add_execution(ending, shell, cell)
     ending["format"] = cell["format"]
     ending["environment"] = {}

@@ -236,8 +236,6 @@ class Cell(TypedDict):
         The job takes no snapshots without it. Old kernels and ``--no-resume`` omit it.
     lookups : Lookups
         Old kernels omit it.
-    has_owner : bool
-        Whether a personal token has submitted it. Old kernels omit it.
     """
 
     format: int
@@ -274,7 +272,6 @@ class Cell(TypedDict):
     resident: NotRequired[Residency]
     snapshots: NotRequired[Snapshots]
     lookups: NotRequired[Lookups]
-    has_owner: NotRequired[bool]
     replay: NotRequired[Replay]
 
 

@@ -15,13 +15,16 @@ from typing import Any, Final, NamedTuple, TypedDict
 
 from lakeshore import settings, wire
 from lakeshore.base import posix
-from lakeshore.errors import NotSupported, UnpackError
+from lakeshore.base.caching import remember
+from lakeshore.errors import NotSupported, PlaneUnavailable, UnpackError
 from lakeshore.planes.base import capabilities
-from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.contract import Claimed, JobRow, Plane
 from lakeshore.planes.place import short_id
 
 MOST_FILES: Final = 100
 """The number of records that a worker's LAKESHORE_HOME keeps."""
+FIRST_FAILURES: Final = 3
+"""How many of the jobs that fail at one place keep their frames, on each worker."""
 
 
 class _Record(TypedDict):
@@ -37,14 +40,40 @@ class PostMortem(NamedTuple):
 
     Attributes
     ----------
+    frames : list or dict
+        Without frames, a dict names the job that has failed ``like`` this one, or the ``problem``.
     is_own : bool
         Whether only this user can have written them, so that their pickles are safe to load.
     """
 
-    frames: list[Any]
+    frames: list[Any] | dict[str, str]
     attempt: int
     has_values: bool
     is_own: bool
+
+
+_first_failures: Final[dict[tuple[object, ...], list[JobRow]]] = {}
+
+
+def failed_like(plane: Plane, id: str, place: str) -> str | None:
+    """Note that a job has failed at a place. Return the first such job, if this one needs no frames.
+
+    Recording takes time and space, and one typo fails a whole sweep. Of the jobs that were waiting together,
+    only the first few keep their frames. A job that is submitted or requeued later is a new try.
+    """
+    row = plane.get(id)
+    if row is None:
+        return None
+    key = repr(plane), row["queue"], row.get("owner"), row["fence"] - row["attempt"], place
+    firsts = _first_failures.get(key, [])
+    if any(each["id"] == id for each in firsts):  # the frames of a retry replace those of its first attempt
+        return None
+    if firsts and row["submitted_at"] > (firsts[-1]["started_at"] or 0.0):
+        firsts = []
+    if len(firsts) >= FIRST_FAILURES:
+        return firsts[0]["id"]
+    remember(_first_failures, key, [*firsts, row], most=1000)
+    return None
 
 
 def save(plane: Plane, claimed: Claimed, worker_id: str, frames: bytes) -> None:
@@ -54,14 +83,16 @@ def save(plane: Plane, claimed: Claimed, worker_id: str, frames: bytes) -> None:
         fence=claimed.fence, attempt=claimed.attempt, key=os.urandom(8), frames=frames, has_values=True
     )
     record = whole
-    if not plane.trusted and own.remote is None:
+    if not plane.trusted and own.remote is None and type(unpacked := wire.unpack(frames)) is list:
         _write_file(claimed.id, whole)
-        places = _without_values(wire.unpack(frames))
-        record = {**whole, "frames": wire.pack(places), "has_values": False}
+        record = {**whole, "frames": wire.pack(_without_values(unpacked)), "has_values": False}
     try:
         own.save_post_mortem(claimed.id, worker_id, data=wire.pack(record), fence=claimed.fence)
     except NotSupported:
         _write_file(claimed.id, whole)
+    except PlaneUnavailable as error:  # a full disk may still have room for the reason
+        record = {**whole, "frames": wire.pack({"problem": str(error)})}
+        own.save_post_mortem(claimed.id, worker_id, data=wire.pack(record), fence=claimed.fence)
 
 
 def _without_values(frames: list[Any]) -> list[Any]:

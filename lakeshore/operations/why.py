@@ -17,7 +17,7 @@ from typing import Any, Final, Literal
 
 from lakeshore import settings
 from lakeshore.base.short_ids import shorten_ids
-from lakeshore.base.text import duration, first_line, one_line, plural, some
+from lakeshore.base.text import duration, first_line, one_line, plural, size, some
 from lakeshore.errors import NotSupported, UnknownInvocation
 from lakeshore.operations.find import recent_names
 from lakeshore.operations.gpus import gpu_wait
@@ -25,6 +25,7 @@ from lakeshore.operations.holders import holders
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.mismatch import described_workers, job_mismatch
 from lakeshore.operations.saving import saving_of
+from lakeshore.operations.space import space_of
 from lakeshore.operations.status import is_present, open_needs, origin_of, queue_limits
 from lakeshore.operations.summary import is_resumable_call, listed_envelope, run_time
 from lakeshore.operations.takers import Takers, advice_for_member
@@ -50,6 +51,8 @@ IN_LINE: Final = ("turn", "gpu", "limit", "rate", "paused", "no_worker", "own_wo
 _PAUSE_FACTOR: Final = 50
 """A count is reused for this many times as long as it took, so that a long queue is counted less often."""
 _LONGEST_PAUSE: Final = 15.0
+_FULL_BYTES: Final = 8 * 2**20
+"""A full disk regains about this much whenever SQLite empties its WAL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +111,7 @@ class Why:
         ``no_worker``, ``own_workers`` (the job needs its owner's workers, which are not running),
         ``old_workers`` (the workers have an older release of lakeshore than the job),
         ``turn`` (the workers are busy with other jobs), ``gpu`` (something else uses their GPUs),
-        ``running``, ``space`` (its result waits for disk space) and ``lost`` (the job's worker is gone), or
+        ``running``, ``space`` (it waits for disk space) and ``lost`` (the job's worker is gone), or
         the state of a finished job.
     text : str
         The cause as a sentence.
@@ -170,6 +173,14 @@ def explain(plane: Plane, id: str) -> Why:
 def explain_row(plane: Plane, row: Mapping[str, Any], render: Render | None = None) -> Why:
     """Explain the state of the job in `row`. By default, the command is one that reaches `plane`."""
     reason, queue = why(plane, row), row["queue"]
+    # A worker cannot report a disk that has no room for the report.
+    space = space_of(plane, 0) if reason.cause in ("running", "lost", "turn") else None
+    if space is not None and space.free_bytes is not None and space.free_bytes < _FULL_BYTES:
+        text = (
+            f"the store's disk is full ({size(space.free_bytes)} free), so jobs wait whenever they have to "
+            "store something. Free space on that disk, or delete old jobs with `lakeshore prune`"
+        )
+        return Why("space", f"{text}. Apart from that, {reason.text}")
     # A worker that has just stopped looks like one that waits for the rate limit, for up to
     # `PRESENT_SECONDS`. Panels and waits ask again and correct themselves, but a single answer cannot.
     if reason.cause == "rate" and not plane.count(queue, State.RUNNING):
@@ -488,8 +499,7 @@ class Position:
     """Counts the jobs that are ahead of a waiting job, for a caller that asks repeatedly."""
 
     def __init__(self, plane: Plane) -> None:
-        # The plane lacks this method if lakeshore was upgraded while this process was running.
-        self._count = getattr(capabilities(plane), "jobs_ahead", None)
+        self._count: Callable[[str], int | None] | None = capabilities(plane).jobs_ahead
         self._ahead: int | None = None
         self._valid_until = -math.inf
 

@@ -349,6 +349,11 @@ class Reports:
         """Tell the parent when this rank has failed. The outcome follows once its programs have ended."""
         self._line.send("failing", *self._name, time.monotonic())
 
+    def failed_like(self, place: str) -> str | None:
+        """Note where the job has failed. If its frames are not needed, return a job that has such frames."""
+        earlier: str | None = self._ask("failed_like", place)
+        return earlier
+
     def yielded_keys(self, n_frames: int) -> bytes | None:
         """Return the packed manifest of the keys yielded by all attempts, or None if a value is not a key."""
         packed: bytes | None = self._ask("yielded_keys", n_frames)

@@ -199,7 +199,8 @@ class _Run:
             if self._may_be_debugged(error):
                 state.cancel.hold(True)
                 with tolerating("record the frames of the error"):
-                    self.post_mortem = hooks.packed_frames(error)
+                    like = output.failed_like(error)
+                    self.post_mortem = wire.pack({"like": like}) if like else hooks.packed_frames(error)
             raise
         finally:
             if not state.is_forked():

@@ -5,10 +5,13 @@ The sink is stored in a context variable, so threads that a job starts also belo
 
 from __future__ import annotations
 
+import contextlib
+import traceback
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar
 
+from lakeshore.errors import DispatchError
 from lakeshore.worker.os_process import ProcessToken, process_token
 
 if TYPE_CHECKING:
@@ -125,6 +128,9 @@ class Sink(Observer, Protocol):
     def result_of(self, id: str, read: Callable[[Iterable[bytes]], T]) -> T:
         """Call `read` with another job's packed result, followed by its pieces if the result is large."""
 
+    def failed_like(self, place: str) -> str | None:
+        """Note where the job has failed. If its frames are not needed, return a job that has such frames."""
+
     def yielded_keys(self, n_frames: int) -> bytes | None:
         """Return the packed manifest of the keys yielded by all attempts, or None if a value is not a key."""
 
@@ -160,6 +166,15 @@ def sink() -> Sink | None:
     """Return the sink of the job that the calling code belongs to, or None."""
     found = current.get()
     return None if found is None or found.process != process_token() else found
+
+
+def failed_like(error: BaseException) -> str | None:
+    """Return an earlier job whose frames make those of this error unnecessary, or None."""
+    places = [f"{frame.f_code.co_qualname}:{line}" for frame, line in traceback.walk_tb(error.__traceback__)]
+    found = sink()
+    with contextlib.suppress(DispatchError):  # the frames are then recorded
+        return found and found.failed_like(ascii([type(error).__name__, *places[-100:]]))
+    return None
 
 
 def observer() -> Observer | None:

@@ -351,7 +351,8 @@ class Slot:
         from lakeshore.operations import post_mortems  # most jobs succeed
 
         with tolerating("store the frames of a job's error"), contextlib.suppress(ClaimLost):
-            post_mortems.save(self._shared.plane, claimed, self.worker_id, frames)
+            save = partial(post_mortems.save, self._shared.plane, claimed, self.worker_id, frames)
+            retry_while_unavailable(save, f"completing job {claimed.id}", self._give_up_reason)
 
     def _start_afresh(self, claimed: Claimed) -> None:
         """Drop the snapshot of a call that has raised, since its state may be the cause."""

@@ -251,6 +251,18 @@ def test_a_sweep_opens_its_only_failed_job_or_names_the_failed_ones(kernel):
     assert "none of the jobs of sweep has failed" in kernel.run("%lakeshore debug sweep").error_text
 
 
+def test_only_the_first_jobs_that_fail_at_one_place_keep_their_frames(kernel, q):
+    define = "def typo(n):\n    X = np.random.random((200, 200))\n    return X.mena() if n else 1 / n\n"
+    kernel.ok(f"%%lakeshore submit thread -q\n{define}jobs = [typo(n) for n in (1, 2, 3, 4, 5, 0)]")
+    kernel.run("%lakeshore wait jobs")
+    jobs = kernel.literal("list(jobs)")
+    assert [len(q.plane.post_mortem(job)[0]) > 300_000 for job in jobs] == [True] * 3 + [False] * 2 + [True]
+    note, n, _ = debug(kernel, "p n", cell=f"%lakeshore debug {jobs[4]}")
+    assert ("at the same place as earlier jobs" in note, n) == (True, "1")
+    kernel.run(f"%lakeshore rerun {jobs[4]} --wait")
+    assert debug(kernel, "p n", cell="%lakeshore debug _lakeshore")[1] == "5"
+
+
 def test_the_first_error_is_shown_and_opened_while_the_retry_runs(kernel, q):
     cell = f"""{SPIN}def flaky():
     tried = lakeshore.run.attempt

@@ -5,8 +5,6 @@ from support.debugger import debug
 from support.waiting import wait_until
 
 from lakeshore import DispatchError
-from lakeshore.operations.frames import frames_so_far
-from lakeshore.planes.contract import SIBLINGS
 
 TRAIN = """import numpy, time
 def train(mark):
@@ -15,11 +13,6 @@ def train(mark):
     while True:
         time.sleep(0.01)
 """
-
-
-def everything_of(plane, job):
-    journals = [frame for suffix in ("", *SIBLINGS) for _, frame in frames_so_far(plane, job + suffix)]
-    return b"".join([plane.envelope(job), repr(plane.get(job)).encode(), *journals])
 
 
 def test_a_member_interrupts_and_debugs_only_their_own_jobs(lab):
@@ -45,7 +38,6 @@ def test_a_member_interrupts_and_debugs_only_their_own_jobs(lab):
     assert alice.run(cell).error == "ZeroDivisionError"
     assert debug(alice, "p note")[1] == "'only-for-alice'"
     cell_job = alice.value("_lakeshore")
-    assert b"only-for-alice" not in everything_of(lab.plane("service"), cell_job)
     for each in (job, cell_job):
         assert b"only-for-alice" in lab.plane("admin").post_mortem(each)[0]
         for name in ("bob", "service"):

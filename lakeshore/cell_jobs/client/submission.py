@@ -177,8 +177,6 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
         submitted = cell.submitted or Submitted("", {}, key=None, delay=0.0, max_size=None)
         batch = self._stack.enter_context(Batch(plane, max_size=submitted.max_size))
         parts = inputs.parcel.packable()
-        if user_of(plane):
-            inputs.cell["has_owner"] = True
         record = self._recording.take(id, inputs.usage)
         call = self._call(cell, inputs, parts, batch).with_cfg(record=record).with_cfg(**(cfg or {}))
         envelope = call.__envelope__(id=id, plane=plane, key=submitted.key, split=batch.split)

@@ -220,8 +220,8 @@ class Conversation:
             self._answer(partial(journals.remember, value))
         elif kind == "remembered":
             self._answer(lambda: wire.pack(journals.remembered()))
-        elif kind == "yielded_keys":
-            self._answer(partial(journals.yielded_keys, fields[0]))
+        elif kind in ("yielded_keys", "failed_like"):
+            self._answer(partial(getattr(journals, kind), fields[0]))
         elif kind == "result_of":
             self._send_result(fields[0])
         elif kind == "notify":

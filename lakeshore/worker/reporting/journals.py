@@ -525,6 +525,12 @@ class Journals:
         if type(value) is wire.LargeResult:
             yield from Stream(self._plane, value.journal, of_row=False, raises=False)
 
+    def failed_like(self, place: str) -> str | None:
+        """Note where the job has failed. If its frames are not needed, return a job that has such frames."""
+        from lakeshore.operations import post_mortems  # most jobs succeed
+
+        return post_mortems.failed_like(self._plane, self._job.claimed.id, place)
+
     def yielded_keys(self, n_frames: int) -> bytes | None:
         """Return the packed manifest of the keys in the job's `n_frames` frames, or None if not all are keys.
 

@@ -16,6 +16,7 @@ from support import postgres_server, small_disk
 from support.waiting import wait_until
 
 from lakeshore import Dispatch, HttpDispatch, InvocationFailed, SyncQueue, run, run_worker, thunk
+from lakeshore.operations import post_mortems
 from lakeshore.operations.metrics import status_of
 from lakeshore.operations.summary import describe
 from lakeshore.server import Options, create_app
@@ -118,6 +119,26 @@ def test_a_result_waits_for_space(open_queue, disk, kind, isolation, caplog):
     assert q.status(job)["attempt"] == 1
     assert "retries for 24 h" in caplog.text
     assert status_of(q.plane, job).waiting is None
+
+
+def test_why_names_a_full_disk_and_a_failure_keeps_its_frames(open_queue, disk, tmp_path):
+    def fail():
+        weights = np.ones(50_000)
+        wait_until((tmp_path / "filled").exists)
+        raise ValueError(len(weights))
+
+    q = open_queue()
+    job = q.submit(thunk(fail))
+    with q.worker(retries=0):
+        wait_until(lambda: q.why(job).cause == "running")
+        disk.fill(0)
+        (tmp_path / "filled").touch()
+        assert (q.why(job).cause, "disk is full" in q.why(job).text) == ("space", True)
+        time.sleep(0.5)
+        disk.free()
+        assert failure(q, job) == "50000"
+    frames = post_mortems.read(q.plane, q.status(job)).frames
+    assert "full" in frames["problem"] if type(frames) is dict else "weights" in frames[0]["values"]
 
 
 def test_a_generator_waits_beyond_its_timeout_and_its_lease(open_queue, disk):
