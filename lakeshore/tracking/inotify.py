@@ -1,4 +1,4 @@
-"""Linux's inotify, which reports each use of the files in a directory, whichever process uses them.
+"""Linux's inotify, which reports each change of the files in a directory, whichever process makes it.
 
 https://man7.org/linux/man-pages/man7/inotify.7.html. The libraries for it either hide the events about
 opened files, or start a program in order to find libc, which a job would observe as its own.
@@ -9,28 +9,23 @@ from __future__ import annotations
 import ctypes
 import functools
 import os
-import re
 import struct
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from lakeshore.base import posix
 
 MODIFY: Final = 0x2
 CLOSE_WRITE: Final = 0x8
-CLOSE_NOWRITE: Final = 0x10
-OPEN: Final = 0x20
 MOVED_FROM: Final = 0x40
 MOVED_TO: Final = 0x80
 CREATE: Final = 0x100
 DELETE: Final = 0x200
 OVERFLOW: Final = 0x4000
-IS_FOLDER: Final = 0x40000000
 
 _ATTRIB: Final = 0x4
 CHANGES: Final = MODIFY | _ATTRIB | CLOSE_WRITE | MOVED_FROM | MOVED_TO | CREATE | DELETE
-_WANTED: Final = MODIFY | CLOSE_WRITE | CLOSE_NOWRITE | OPEN | MOVED_FROM | MOVED_TO | CREATE | DELETE
 _HEADER: Final = struct.Struct("iIII")  # the watch, the mask, a cookie and the length of the name
 _BUFFER_BYTES: Final = 1 << 16
 
@@ -50,7 +45,7 @@ class Inotify:
         self._libc = libc
         self._folders: dict[int, str] = {}
 
-    def watch(self, folder: str, mask: int = _WANTED) -> bool:
+    def watch(self, folder: str, mask: int) -> bool:
         """Watch the entries of a directory. Return False if that fails, as it does at the user's limit."""
         number = self._libc.inotify_add_watch(self.descriptor, os.fsencode(folder), mask)
         if number < 0:
@@ -58,8 +53,8 @@ class Inotify:
         self._folders[number] = folder  # a directory that was moved keeps its number
         return True
 
-    def events(self, is_ignored: Callable[[str], bool] = lambda path: False) -> Iterator[Event]:
-        """Yield the events that have arrived, without waiting, and without those of ignored files."""
+    def events(self) -> Iterator[Event]:
+        """Yield the events that have arrived, without waiting."""
         while True:
             try:
                 data = os.read(self.descriptor, _BUFFER_BYTES)
@@ -68,37 +63,22 @@ class Inotify:
             offset = 0
             while offset < len(data):
                 number, mask, _, length = _HEADER.unpack_from(data, offset)
-                start = offset
                 offset += _HEADER.size + length
                 name = data[offset - length : offset].rstrip(b"\0")
                 if mask & OVERFLOW:
                     yield Event(mask, "")
                 elif name and number in self._folders:
-                    path = f"{self._folders[number]}/{os.fsdecode(name)}"
-                    if mask & IS_FOLDER or not is_ignored(path):
-                        yield Event(mask, path)
-                    elif run := _run_of_events(length).match(data, start):
-                        offset = run.end()
+                    yield Event(mask, f"{self._folders[number]}/{os.fsdecode(name)}")
             if len(data) < _BUFFER_BYTES // 2:  # otherwise a busy program could keep this loop going
                 return
-
-    def discard_events(self) -> None:
-        """Drop the events that have arrived."""
-        for _ in self.events():
-            pass
 
     def clear(self) -> None:
         """Remove all watches, since the user's editors need them too."""
         for number in self._folders:
             self._libc.inotify_rm_watch(self.descriptor, number)
         self._folders.clear()
-        self.discard_events()
-
-
-@functools.cache
-def _run_of_events(name_bytes: int) -> re.Pattern[bytes]:
-    """Match consecutive events with the same watch and name. The zero in the mask excludes directories."""
-    return re.compile(rb"(?s)(.{4}).{8}(.{4}.{%d})(?:\1...\x00.{4}\2)*" % name_bytes)
+        for _ in self.events():  # the next user of this instance must not get them
+            pass
 
 
 @functools.cache
