@@ -65,10 +65,10 @@ def called_name(node: ast.AST | None) -> str:
     return last_name(node.func) if isinstance(node, ast.Call) else ""
 
 
-def root_name(node: ast.expr, *, through_calls: bool = False) -> str:
+def root_name(node: ast.expr) -> str:
     """Return the variable with which an expression such as ``a.b[0].c`` starts, or else an empty string."""
-    while isinstance(node, (ast.Attribute, ast.Subscript)) or (through_calls and isinstance(node, ast.Call)):
-        node = node.func if isinstance(node, ast.Call) else node.value
+    while isinstance(node, (ast.Attribute, ast.Subscript)):
+        node = node.value
     return node.id if isinstance(node, ast.Name) else ""
 
 

@@ -353,10 +353,7 @@ def replacing(node: ast.expr | ast.stmt, source: str) -> Edit:
 
 
 def adding_keyword(call: ast.Call, key: str, source: str) -> Edit:
-    """Return the edit that gives a call another keyword argument."""
-    if call.args and not call.keywords:
-        end = end_of(call.args[-1])
-        return Edit(end, end, f", {key}={source}")
+    """Return the edit that gives a call without positional arguments another keyword argument."""
     line, column = end_of(call)
     start = (call.keywords[0].lineno, call.keywords[0].col_offset) if call.keywords else (line, column - 1)
     return Edit(start, start, f"{key}={source}, ")

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, MutableMapping
 from typing import Any
 
-from lakeshore.analysis.top_values import Path, name_of
-from lakeshore.base.text import nearest
+from lakeshore.analysis.top_values import Path
 from lakeshore.cells.parameters import attributes_of
 
 
@@ -24,10 +23,7 @@ def value_at(namespace: dict[str, Any], path: Path) -> Any:
         return owner[step]
     if isinstance(step, str) and len(path) > 1 and hasattr(owner, step):
         return getattr(owner, step)
-    if len(path) == 1:
-        raise NoSuchPart(f"the notebook has no variable `{step}`.{nearest(str(step), namespace)}")
-    known = map(str, owner) if isinstance(owner, Mapping) else dir(owner)
-    raise NoSuchPart(f"`{name_of(path[:-1])}` has no entry {step!r}.{nearest(str(step), known)}")
+    raise NoSuchPart
 
 
 def _has_item(owner: Any, step: str | int) -> bool:
@@ -52,8 +48,8 @@ def _put(namespace: dict[str, Any], path: Path, value: Any) -> None:
     else:
         try:
             _set(owner, step, value)
-        except Exception as error:  # noqa: BLE001 - a setter may raise anything
-            raise NoSuchPart(f"`{name_of(path)}` cannot be set ({type(error).__name__}: {error}).") from None
+        except Exception:  # noqa: BLE001 - a setter may raise anything
+            raise NoSuchPart from None
 
 
 def _is_attribute(owner: Any, step: str | int) -> bool:
