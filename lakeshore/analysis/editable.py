@@ -46,10 +46,7 @@ def roots_of(top: str) -> tuple[str, ...]:
     module = sys.modules.get(top)
     if module is None:
         spec = modules.spec_of(top)
-        if spec is None:
-            return ()
-        file = spec.origin if spec.has_location else None
-        return _roots_at(top, modules.Location(file, tuple(spec.submodule_search_locations or ())))
+        return () if spec is None else _roots_at(top, modules.location_in(spec))
     return _roots_at(top, modules.location_of(module))
 
 

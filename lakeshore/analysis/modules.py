@@ -203,7 +203,8 @@ def _file_in(names: Mapping[str, Any]) -> str | None:
     return file if isinstance(file, str) else None
 
 
-def _location_in(spec: ModuleSpec) -> Location:
+def location_in(spec: ModuleSpec) -> Location:
+    """Return where a module would be imported from."""
     file = spec.origin if spec.has_location else None
     return Location(file, _folders(spec.submodule_search_locations))
 
@@ -391,7 +392,7 @@ def is_fixed_module(name: str) -> bool:
         return True
     spec = spec_of(top)
     if spec is not None:
-        return all(map(is_fixed_path, _location_in(spec).places))
+        return all(map(is_fixed_path, location_in(spec).places))
     return top in sys.modules and is_installed(sys.modules[top])
 
 
@@ -431,7 +432,7 @@ def find_own(top: str, first: Sequence[str] = (), *, before_loaded: bool = False
         spec = spec_of(top)
     if spec is None:  # as in an import, a plain directory counts only if no module has its name
         return nearby
-    location = _location_in(spec)
+    location = location_in(spec)
     return location if _is_own_at(top, location, is_installed=_is_installed_at(top, location)) else None
 
 
@@ -454,7 +455,7 @@ def is_installed_package(top: str) -> bool:
     if _has_editable_finder(top):
         return True
     spec = PathFinder.find_spec(top)
-    return spec is not None and any(map(is_among_packages, _location_in(spec).places))
+    return spec is not None and any(map(is_among_packages, location_in(spec).places))
 
 
 def find_source(name: str) -> str | None:
