@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests/unit/wire"))
 import samples
 
 from lakeshore.errors import UnpackError
-from lakeshore.wire import Assembler, Envelope, Frame, FrameReader, pack, unpack, value_frames
+from lakeshore.wire import Assembler, Envelope, Frame, pack, unpack, value_frames
 
 SLOW = 2.0  # seconds that no input of a few KiB may take
 
@@ -39,8 +39,7 @@ def corpus() -> list[bytes]:
 
 def decode_all(data: bytes) -> None:
     """Decode `data` in every way there is."""
-    reader, assembler = FrameReader(), Assembler()
-    for decode in (unpack, Envelope.from_bytes, Frame.from_bytes, reader.feed, assembler.feed):
+    for decode in (unpack, Envelope.from_bytes, Frame.from_bytes, Assembler().feed):
         try:
             decode(data)
         except UnpackError:

@@ -16,8 +16,6 @@ from lakeshore.wire.large import cut
 from lakeshore.wire.values import MAX_DEPTH, decode, pack, pack_apart, unpack
 
 CHUNK_SIZE = 1024 * 1024
-MAX_FRAME_BYTES = 512 * 1024 * 1024
-_ARRAYS = (0x94, 0xDC, 0xDD)  # the first byte of an array of 4, in msgpack's three forms
 
 
 class FrameKind(enum.IntEnum):
@@ -28,11 +26,6 @@ class FrameKind(enum.IntEnum):
     BEGIN = 2
     END = 3
     ERROR = 4
-
-    @property
-    def terminal(self) -> bool:
-        """Whether a frame of this kind is the last one of its attempt."""
-        return self >= FrameKind.END
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -197,77 +190,6 @@ def reseq(data: bytes, seq: int) -> bytes:
     except (ValueError, msgpack.exceptions.UnpackException):
         pass
     raise UnpackError("the data is not a journal frame: expected a list [kind, seq, body, meta]")
-
-
-class FrameReader:
-    """Incrementally parses a byte stream into frames. The bytes can arrive in pieces of any size.
-
-    Parameters
-    ----------
-    max_frame_bytes : int
-        The maximum size of one frame. A larger frame raises `UnpackError`.
-    """
-
-    def __init__(self, max_frame_bytes: int = MAX_FRAME_BYTES) -> None:
-        self._max = max_frame_bytes
-        self._bytes = bytearray()
-        self._failed: UnpackError | None = None
-        # `skip` finds the end of a frame without allocating, and resumes when more bytes arrive.
-        self._scan = msgpack.Unpacker(max_buffer_size=2**31 - 1)
-        self._start = 0  # the offset of the incomplete frame in the stream
-
-    @property
-    def pending(self) -> int:
-        """The number of buffered bytes of an incomplete frame. Nonzero at the end of a truncated stream."""
-        return len(self._bytes)
-
-    def feed(self, data: bytes) -> list[Frame]:
-        """Add bytes, and return the frames that they complete.
-
-        Raises
-        ------
-        UnpackError
-            If a frame is damaged or too large, or if the bytes are not frames. Valid frames before the error
-            are returned first, so it may be raised by the next call. Every later call raises it again.
-        """
-        if self._failed is not None:
-            raise UnpackError(str(self._failed))
-        frames: list[Frame] = []
-        view = memoryview(data)
-        try:
-            for start in range(0, len(view), CHUNK_SIZE):
-                self._take(view[start : start + CHUNK_SIZE], frames)
-        except UnpackError as error:
-            self._failed = error
-            if not frames:
-                raise
-        return frames
-
-    def _take(self, data: memoryview, frames: list[Frame]) -> None:
-        self._bytes += data
-        self._scan.feed(data)  # cannot overflow: the check below limits the unread bytes
-        while self._bytes:
-            if self._bytes[0] not in _ARRAYS:
-                raise UnpackError(
-                    "the data is not a frame stream: expected each frame to be a list [kind, seq, body, meta]"
-                )
-            try:
-                self._scan.skip()
-            except msgpack.OutOfData:
-                break
-            except (ValueError, msgpack.exceptions.UnpackException) as error:
-                raise UnpackError(f"damaged frame stream ({type(error).__name__}: {error})") from error
-            size = self._scan.tell() - self._start
-            frame = bytes(self._bytes[:size])
-            del self._bytes[:size]
-            self._start += size
-            if size > self._max:
-                raise UnpackError(f"a journal frame of {size} bytes is over the limit of {self._max} bytes")
-            frames.append(Frame.from_bytes(frame))
-        if len(self._bytes) > self._max:
-            raise UnpackError(
-                f"a journal frame of at least {len(self._bytes)} bytes is over the limit of {self._max} bytes"
-            )
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Keep the credentials that an owner's cell changes out of its results, which every member can read."""
+"""Keep the credentials that an owner's cell changes out of its results, which the owner may share."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """Frames, their reader and the assembler: cut, chunked and damaged."""
 
 import random
-import tracemalloc
 
 import msgpack
 import numpy as np
@@ -19,7 +18,6 @@ from lakeshore.wire import (
     Event,
     Frame,
     FrameKind,
-    FrameReader,
     attempt_frame,
     end_frame,
     error_frame,
@@ -38,7 +36,6 @@ def raw(*parts):
 
 def test_kinds_and_which_are_terminal():
     assert [int(kind) for kind in FrameKind] == [0, 1, 2, 3, 4]
-    assert [kind for kind in FrameKind if kind.terminal] == [END, ERROR]
 
 
 @pytest.mark.slow
@@ -119,75 +116,6 @@ def test_reseq_changes_only_the_seq():
 
 
 STREAM = [*value_frames({"a": (1, 2)}), attempt_frame(1, 2), *value_frames("é" * 1000, 2), end_frame(3)]
-
-
-def test_a_reader_accepts_pieces_of_any_size():
-    data, frames = b"".join(STREAM), [Frame.from_bytes(frame) for frame in STREAM]
-    for size in (1, 2, 3, 7, 100, len(data)):
-        reader = FrameReader()
-        got = [frame for at in range(0, len(data), size) for frame in reader.feed(data[at : at + size])]
-        assert got == frames
-
-
-@given(st.randoms(use_true_random=False))
-def test_a_reader_accepts_random_pieces(dice):
-    data = b"".join(STREAM) * 2
-    cuts = sorted({0, len(data), *(dice.randrange(len(data)) for _ in range(9))})
-    reader = FrameReader()
-    got = [frame for a, b in zip(cuts, cuts[1:]) for frame in reader.feed(memoryview(data)[a:b])]
-    assert got == [Frame.from_bytes(frame) for frame in STREAM] * 2
-
-
-def test_pending_counts_the_bytes_of_an_unfinished_frame():
-    reader = FrameReader()
-    reader.feed(STREAM[0] + STREAM[1][:3])
-    assert reader.pending == 3
-    reader.feed(STREAM[1][3:])
-    assert reader.pending == 0
-
-
-def test_a_large_frame_in_small_pieces_is_read():
-    big = value_frames(b"x" * (CHUNK_SIZE - 10))[0]
-    reader = FrameReader()
-    got = [frame for at in range(0, len(big), 64) for frame in reader.feed(big[at : at + 64])]
-    assert [frame.body for frame in got] == [b"x" * (CHUNK_SIZE - 10)]
-
-
-@pytest.mark.parametrize(
-    "data",
-    [b"\x00", b"hello", b"\xc1", b"\x94\xc1", b"\x94\x09\0\xc0\xc0", b"\x94" * 3000, b"\x94\0\0\xa1\xff\xc0"],
-)
-def test_a_reader_refuses_malformed_bytes_and_all_after_them(data):
-    reader = FrameReader()
-    with pytest.raises(UnpackError):
-        reader.feed(data)
-    with pytest.raises(UnpackError):
-        reader.feed(end_frame(0))
-
-
-def test_a_reader_returns_the_frames_before_malformed_bytes():
-    reader = FrameReader()
-    assert len(reader.feed(b"".join(STREAM) + b"\x00")) == len(STREAM)
-    with pytest.raises(UnpackError):
-        reader.feed(b"")
-
-
-def test_a_declared_length_costs_a_reader_no_memory():
-    for head in (
-        b"\x94\0\0\xdd\xff\xff\xff\xff",
-        b"\x94\0\0\xc6\xff\xff\xff\xff",
-        b"\x94\0\0\xdf\xff\xff\xff\xff",
-    ):
-        reader = FrameReader(max_frame_bytes=1 << 16)
-        tracemalloc.start()
-        try:
-            assert reader.feed(head) == []
-            with pytest.raises(UnpackError, match="limit.*65536"):
-                for _ in range(100):
-                    reader.feed(b"\0" * 4096)
-            assert tracemalloc.get_traced_memory()[1] < 1 << 22
-        finally:
-            tracemalloc.stop()
 
 
 def assemble(frames):
@@ -288,11 +216,10 @@ def test_damaged_frames_raise_only_unpack_error():
     for _ in range(3000 if LONG else 1000):
         data = bytearray(dice.choice(frames))
         data[dice.randrange(min(len(data), 40))] = dice.randrange(256)
-        for decode in (Assembler().feed, FrameReader().feed):
-            try:
-                decode(bytes(data))
-            except UnpackError:
-                pass
+        try:
+            Assembler().feed(bytes(data))
+        except UnpackError:
+            pass
 
 
 @pytest.mark.slow
