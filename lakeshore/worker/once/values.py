@@ -14,7 +14,7 @@ import time
 import weakref
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -40,6 +40,7 @@ from lakeshore.worker.running import gpu_memory
 
 _WAIT_SECONDS: Final = 0.05
 """A thread that waits for another one's load can be cancelled this often."""
+_OF_WEIGHTS: Final = frozenset({".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".keras"})
 
 
 class _Call(NamedTuple):
@@ -67,7 +68,7 @@ class _Kept:
     ties : list of Tie
         The globals that the user's functions within it use.
     files : dict
-        The version of each file that an argument names.
+        The version of each file that an argument names, and of the weights in a directory that one names.
     opaque : object
         The arguments, if their checksum contains addresses, which no other object must get.
     loaded_by : Borrower or None
@@ -231,14 +232,15 @@ def _find(call: _Call, version: _Version, arguments: Hashable, job: Borrower | N
     found = next((each for each in list(version.values) if _suits(each, call, version, arguments, job)), None)
     if len(version.values) < n_values:
         _give_memory_back()
-    if found is not None:
-        _warn_of_changed_files(call, found)
     return found
 
 
 def _suits(kept: _Kept, call: _Call, version: _Version, arguments: Hashable, job: Borrower | None) -> bool:
     """Return whether a value is that of a call, after giving it the caller's classes if necessary."""
     if kept.arguments != arguments:
+        return False
+    if any(stamp_of(path) != loaded for path, loaded in kept.files.items()):
+        version.values.remove(kept)
         return False
     is_new_job = job is not None and job not in kept.borrowers
     outdated = next((each.description for each in kept.ties if is_new_job and not each.is_current), None)
@@ -297,16 +299,10 @@ def _load(call: _Call) -> object:
 def _files_named(call: _Call) -> dict[str, FileVersion | None]:
     given: Iterable[object] = (*call.args, *call.kwargs.values())
     paths = [str(each) for each in given if issubclass(type(each), (str, PurePath))]
+    for folder in list(filter(os.path.isdir, paths)):
+        with contextlib.suppress(OSError):  # its other files may be logs, which every job changes
+            paths += [str(each) for each in Path(folder).iterdir() if each.suffix in _OF_WEIGHTS]
     return {path: stamp_of(path) for path in paths if os.path.isfile(path)}  # noqa: PTH113 - it raises no error
-
-
-def _warn_of_changed_files(call: _Call, kept: _Kept) -> None:
-    for path, loaded in kept.files.items():
-        if stamp_of(path) != loaded:
-            warn_user(
-                f"{path} has changed since {call.name} was called with it, and run.once returns the earlier "
-                "value. To load each version, pass the file's modification time as a further argument"
-            )
 
 
 def free_after_job() -> bool:

@@ -141,7 +141,7 @@ def test_an_error_is_not_kept(tmp_path):
     assert run.once(path.read_text) == "weights"
 
 
-def test_a_relative_path_is_loaded_for_each_directory_and_a_changed_file_is_named(tmp_path, monkeypatch):
+def test_a_relative_path_is_loaded_for_each_directory_and_each_version(tmp_path, monkeypatch):
     load = defined("def load(path):\n    with open(path) as file: return file.read()")
     for name in "ab":
         (tmp_path / name).mkdir()
@@ -149,8 +149,17 @@ def test_a_relative_path_is_loaded_for_each_directory_and_a_changed_file_is_name
         monkeypatch.chdir(tmp_path / name)
         assert run.once(load, "model") == name
     (tmp_path / "b" / "model").write_text("retrained")
-    with pytest.warns(UserWarning, match="model has changed since __main__.load was called with it"):
-        assert run.once(load, "model") == "b"
+    assert run.once(load, "model") == "retrained"
+
+
+def test_a_directory_is_loaded_again_only_if_its_weights_have_changed(tmp_path):
+    load = defined("def load(folder):\n    return [(folder / 'model.safetensors').read_text()]")
+    (tmp_path / "model.safetensors").write_text("first")
+    first = run.once(load, tmp_path)
+    (tmp_path / "train.log").write_text("epoch 1")
+    assert run.once(load, tmp_path) is first
+    (tmp_path / "model.safetensors").write_text("retrained")
+    assert run.once(load, tmp_path) == ["retrained"]
 
 
 def test_bad_input_says_what_to_pass():
