@@ -114,6 +114,7 @@ class _Job:
         if (record := cfg.get("record")) is not None:
             record.setdefault("as_of", [record["at"], old.id])
             record["at"] = time.time()
+            record.setdefault("ended_at", self._row["finished_at"] or record["at"])
             recording.share(id, record)
         if "cell" in cfg.get("origin", {}):
             cfg["origin"]["variables"] = ""  # those still mean the original

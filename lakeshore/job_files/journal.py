@@ -86,6 +86,10 @@ class Journal:
         """Return the place of a job's version of an absolute path."""
         return os.path.join(self.folder_of(job), "files") + os.path.splitdrive(path)[1]
 
+    def previous(self, job: str, path: str) -> str:
+        """Return the place of the version that a job has replaced."""
+        return os.path.join(self.folder_of(job), "before") + os.path.splitdrive(path)[1]
+
     def is_current(self) -> bool:
         """Return whether `refresh` has nothing to read."""
         try:

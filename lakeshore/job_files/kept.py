@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +20,8 @@ from lakeshore.job_files.journal import FOLDER, Entry, Journal
 from lakeshore.job_files.view import Job, has_content, is_same, status_of
 
 COPIED_BYTES: Final = 256 * 1024**2
-"""How much of a job's files is copied. The others stay hard links, which a write in place would change."""
+"""How much is copied of the files that a job has only changed, which every further job would copy again."""
+_SHARED_BYTES: Final = 16 * 1024**2
 State = tuple[int, int]
 
 
@@ -56,8 +57,13 @@ def _walk(top: str) -> Iterator[str]:
         yield from (f"{folder.removeprefix(top)}{os.sep}{name}" for name in names)
 
 
-def seal(journal: Journal, job: str, paths: Iterable[str]) -> None:
-    """Make a job's versions independent of the project's files, smallest first, and list them."""
+def seal(journal: Journal, job: str, last: Mapping[str, Entry]) -> None:
+    """Make a job's versions independent of the project's files, smallest first, and list them.
+
+    `last` has the job's last entry for each path. A version that is not copied stays a hard link, which a
+    write in place would change.
+    """
+    paths = [path for path, entry in last.items() if entry.kind not in ("mkdir", "remove")]
     room = COPIED_BYTES
     listing = {}
     for (size_bytes, _), path in sorted((_state(journal.kept(job, p)) or (-1, 0), p) for p in paths):
@@ -65,12 +71,26 @@ def seal(journal: Journal, job: str, paths: Iterable[str]) -> None:
         source = own if size_bytes >= 0 else Path(path)  # without hard links, it was written in place
         with contextlib.suppress(OSError):  # a full disk must not fail a job that has done its work
             if source.is_file() and (source != own or own.stat().st_nlink > 1):
-                room -= source.stat().st_size
-                if room >= 0:
+                room -= (size_bytes := source.stat().st_size)
+                is_whole = last[path].kind == "write"
+                if room >= 0 or (is_whole and size_bytes < shutil.disk_usage(source).free / 4):
                     copying.put(source, own)
+            if size_bytes > _SHARED_BYTES:
+                _share_previous(journal, job, path)
         if source.is_file():
             listing[path] = _state(str(own)) or _state(path)
     posix.write_atomically(Path(journal.folder_of(job), "listing"), json.dumps(listing).encode())
+
+
+def _share_previous(journal: Journal, job: str, path: str) -> None:
+    """Store the version that a job has replaced only once, if the job that wrote it has a copy."""
+    previous = journal.previous(job, path)
+    state = _state(previous)
+    for other in Path(journal.folder, "jobs").iterdir() if state else ():
+        twin = journal.kept(other.name, path)
+        if _state(twin) == state and Path(twin).stat().st_nlink == 1 and has_content(previous, twin):
+            copying.put(Path(twin), Path(previous), may_link=True)
+            return
 
 
 def versions_of(journal: Journal, job: str) -> dict[str, State]:

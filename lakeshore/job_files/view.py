@@ -12,7 +12,7 @@ import re
 import shutil
 import stat
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from .journal import FOLDER, TICK_SECONDS, UNKNOWN, Entry, Journal, file_time, has_locked
@@ -50,6 +50,8 @@ class Job(NamedTuple):
         The directories in which it keeps what it writes.
     openers : list
         The functions of libraries that open a file in compiled code. See `registry.FILE_OPENERS`.
+    added : sequence of str
+        For a rerun, the configuration files that did not exist when the original job ended.
     """
 
     id: str
@@ -64,6 +66,7 @@ class Job(NamedTuple):
     record: str
     roots: list[str]
     openers: list[Any]
+    added: Sequence[str] = ()
 
 
 class UnclearVersion(RuntimeError):
@@ -184,7 +187,9 @@ class View:
         self.journal.refresh()
         is_recorded = path.endswith(SUFFIXES) and path in self.recorded
         if (not is_recorded and path not in self.journal.of_path) or self.is_key(path):
-            return path
+            added = status_of(path) if path in self.job.added else None
+            # The job's own programs may have written it since.
+            return None if added and added.st_ctime < self.job.started_at - TICK_SECONDS else path
         present = status_of(path)
         if present is not None and stat.S_ISLNK(present.st_mode):
             return path
@@ -352,7 +357,8 @@ class View:
         self.journal.refresh()
         written, present = self.journal.names_in.get(folder, set()), set(present)
         absent = sorted((written | self._recorded_in.get(folder, set())) - present)
-        doubtful = written & present
+        added = {name for each, name in map(os.path.split, self.job.added) if each == folder}
+        doubtful = (written | added) & present
         if not self.job.is_alone:
             histories = (self.journal.of_path.get(os.path.join(folder, name), ()) for name in doubtful)
             doubtful = {os.path.basename(e.path) for found in histories for e in found if not e.is_placed}
@@ -509,7 +515,7 @@ class View:
             return ""
         if any(each.job == self.job.id for each in self.journal.of_path.get(path, ())):
             return UNKNOWN  # it is a job's
-        kept = os.path.join(self.journal.folder_of(self.job.id), "before") + os.path.splitdrive(path)[1]
+        kept = self.journal.previous(self.job.id, path)
         with contextlib.suppress(OSError):
             self._clear(kept)
             _link(path, kept)

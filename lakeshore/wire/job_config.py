@@ -23,6 +23,8 @@ class Record(TypedDict):
     """Whether tracked files differed from the commit. It is not determined in a large project."""
     as_of: NotRequired[list[Any]]
     """For a rerun, the `at` and the id of the original job."""
+    ended_at: NotRequired[float]
+    """For a rerun, when the original job ended."""
 
 
 class JobConfig(TypedDict, total=False):

@@ -162,3 +162,13 @@ def test_a_rerun_finds_the_same_checkpoint_and_outputs_are_not_compared(notebook
     assert "changed from" not in shown(notebook, "compare second job --text")
     notebook.ok("again = %lakeshore rerun second --text")
     assert notebook.result("again") == 2
+
+
+def test_a_rerun_does_not_see_a_configuration_that_was_added_later(notebook):
+    listing = "sorted(os.listdir('conf')), os.path.exists('conf/local.yaml'), os.path.exists('conf/a.npy')"
+    notebook.enter({"conf/base.yaml": "lr: 1"}, f"def look(): return {listing}")
+    assert notebook.call("look()") == (["base.yaml"], False, False)
+    notebook.write({"conf/local.yaml": "lr: 2", "conf/a.npy": "data"})
+    notebook.ok("again = %lakeshore rerun job --text")
+    assert notebook.result("again") == (["a.npy", "base.yaml"], False, True)
+    assert notebook.call("look()") == (["a.npy", "base.yaml", "local.yaml"], True, True)

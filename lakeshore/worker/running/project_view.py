@@ -198,7 +198,7 @@ class _View(View):
                 self.announce(entry.path)
         if paths and not self._state.rules.rank:
             last = {path: [e for e in journal.of_path[path] if e.job == job.id][-1] for path in paths}
-            kept.seal(journal, job.id, [path for path in paths if last[path].kind not in ("mkdir", "remove")])
+            kept.seal(journal, job.id, last)
 
 
 def _sent_record(state: RunState, folder: Path) -> str:
@@ -224,6 +224,16 @@ def _sent_record(state: RunState, folder: Path) -> str:
     return str(folder / "record")
 
 
+def _added_after(at: float, manifest: str) -> list[str]:
+    """Return the configuration files that a record would now have too, and that are newer than a time."""
+    from lakeshore.operations.records import ProjectFiles  # only a rerun needs it
+
+    with accesses.unobserved():
+        found = ProjectFiles(()).take_new((), ()).keys() - json.loads(Path(manifest).read_bytes())["files"]
+        statuses = {path: status_of(path) for path in found if not path.endswith(".py")}
+    return [path for path, status in statuses.items() if status and status.st_ctime > at]
+
+
 def _job_of(state: RunState, undo: contextlib.ExitStack) -> Job:
     cfg, id = state.envelope.cfg, state.claimed.id
     now = time.time()
@@ -244,6 +254,7 @@ def _job_of(state: RunState, undo: contextlib.ExitStack) -> Job:
         file = ""
     order = record["at"] if is_near else min(now, time_of(id) or now)  # another machine has another clock
     at, like = record.get("as_of") or (order, id)
+    is_recorded_here = is_near and file == record["file"]
     members = Members.of(state.envelope) if "own_folder" in cfg else None
     siblings = [] if members is None else members.reused + members.ids()
     return Job(
@@ -259,6 +270,7 @@ def _job_of(state: RunState, undo: contextlib.ExitStack) -> Job:
         record=file,
         roots=roots,
         openers=FILE_OPENERS,
+        added=_added_after(record["ended_at"], file) if "ended_at" in record and is_recorded_here else (),
     )
 
 
