@@ -23,8 +23,10 @@ from lakeshore.worker.reporting.journals import Journals
 LINGER_SECONDS: Final = 10.0
 """How long rank 0 keeps its connections after it has returned. The others may still use its server."""
 _TICK_SECONDS: Final = 0.1
-_MOST_BEHIND: Final = 1
-"""Ranks that exchange data in each step can be only one checkpoint apart."""
+CHECKPOINT_SECONDS: Final = 120.0
+"""How long a checkpoint waits for a rank's next call. That rank may be waiting for rank 0 instead."""
+_BRIEF_SECONDS: Final = 5.0
+"""The same for a rank that may never call `run.checkpoint`, and while the worker shuts down."""
 _SETTLE_SECONDS: Final = 0.5
 """How long the other ranks have to report an earlier error."""
 _CAUSE_SECONDS: Final = 10.0
@@ -81,8 +83,6 @@ class RankGroup:
         self._cause: Outcome | None = None
         self._returned_at: float | None = None  # of rank 0
         self._has_disconnected = False
-        self._n_saved = 0  # by rank 0, as of the previous tick
-        self._has_warned = False
 
     def drain(self) -> None:
         """Notify all ranks that the worker is shutting down."""
@@ -136,7 +136,8 @@ class RankGroup:
         arguments = self._journals, job.claimed, saves, lambda: self._end_programs(child)
         try:
             child.send_jobs([job.claimed], follow=True)
-            outcome = RankConversation(rank, self._log, self._changed.set, *arguments).follow()
+            talk = RankConversation(rank, self._log, self._changed.set, self._have_caught_up, *arguments)
+            outcome = talk.follow()
             if isinstance(outcome, Failed):
                 rank.failed_at = rank.failed_at or time.monotonic()
             rank.outcome = outcome
@@ -159,7 +160,6 @@ class RankGroup:
 
     def _supervise(self) -> None:
         self._log.flush()
-        self._warn_if_behind()
         if not self._over.is_set() and (self.reason or is_over(self._ranks, time.monotonic())):
             self._cause = cause_of(self._ranks)
             self._over.set()
@@ -173,20 +173,29 @@ class RankGroup:
         elif self._ranks[0].meeting == "end":
             self._hold_first()
 
-    def _warn_if_behind(self) -> None:
-        """Warn once if rank 0 has saved work that another rank has yet to do.
-
-        Waiting for that rank could hang the job, because the ranks need not all call `run.checkpoint`.
-        """
-        behind = [rank for rank in self._ranks if 0 < rank.n_checkpoints < self._n_saved - _MOST_BEHIND]
-        self._n_saved = self._ranks[0].n_checkpoints
-        if behind and not self._has_warned:
-            self._has_warned = True
-            self._log.note(
-                f"rank {behind[0].number} has called run.checkpoint less often than rank 0. A retry resumes "
-                "all ranks from the checkpoint of rank 0, so a slower rank would skip work. Make the ranks "
-                "wait for each other before each checkpoint, with a barrier"
-            )
+    def _have_caught_up(self) -> bool:
+        """Hold a checkpoint of rank 0 until the others have reached it, since a retry resumes them there."""
+        first, *others = self._ranks
+        for rank in others:
+            count, since = rank.n_checkpoints, time.monotonic()
+            while rank.n_checkpoints < first.n_checkpoints and type(rank.outcome) is not Done:
+                if rank.n_checkpoints > count:
+                    count, since = rank.n_checkpoints, time.monotonic()
+                if rank.is_ignored or (not count and first.n_checkpoints > 1):
+                    break
+                if self._over.wait(0.002):
+                    return False
+                is_patient = count and not self._is_draining
+                if time.monotonic() > since + (CHECKPOINT_SECONDS if is_patient else _BRIEF_SECONDS):
+                    rank.is_ignored = bool(count)
+                    if is_patient:
+                        self._log.note(
+                            f"checkpoints no longer wait for rank {rank.number}, which has not called "
+                            "run.checkpoint as often as rank 0. If it is only slower, a retry would skip its "
+                            "work, so put a barrier before each checkpoint"
+                        )
+                    break
+        return True
 
     def _hold_first(self) -> None:
         """Let rank 0 go on once the others have succeeded, and tell it once if they are late."""
@@ -280,6 +289,8 @@ class Rank:
         The frames for the rank's first `run.resume`, since rank 0 may have replaced the stored ones by then.
     n_checkpoints : int
         How often it has called `run.checkpoint` in this attempt.
+    is_ignored : bool
+        Whether checkpoints have given up waiting for it.
     meeting : str or None
         The meeting at which the rank is waiting.
     failed_at : float or None
@@ -293,6 +304,7 @@ class Rank:
     cancel: ChildCancelHandle
     checkpoint: list[bytes] | None
     n_checkpoints: int = 0
+    is_ignored: bool = False
     meeting: str | None = None
     failed_at: float | None = None
     outcome: Outcome | None = None
@@ -303,8 +315,11 @@ class Rank:
 class RankConversation(Conversation):
     """Handles the messages of one rank, and calls `wake` when one concerns the group."""
 
-    def __init__(self, rank: Rank, log: MergedLog, wake: Callable[[], object], *arguments: Any) -> None:
-        super().__init__(rank.child, rank.cancel, *arguments)
+    def __init__(
+        self, rank: Rank, log: MergedLog, wake: Callable[[], object], may_save: Callable[[], bool], *rest: Any
+    ) -> None:
+        super().__init__(rank.child, rank.cancel, *rest)
+        self._may_save = may_save
         self._rank = rank
         self._log = log
         self._wake = wake
@@ -319,8 +334,12 @@ class RankConversation(Conversation):
         elif kind == "failing":
             rank.failed_at = fields[0]
         elif rank.number == 0:
-            rank.n_checkpoints += kind == "checkpoint" and not fields[1]  # its last part
-            return super()._message(kind, *fields)
+            is_complete = kind == "checkpoint" and not fields[1]  # its last part
+            rank.n_checkpoints += is_complete
+            if not is_complete or self._may_save():
+                return super()._message(kind, *fields)
+            if fields[2]:  # the rank waits to learn whether it was stored
+                self._answer(bool)
         elif kind == "resume" and rank.checkpoint is not None:
             frames, rank.checkpoint = rank.checkpoint, None
             self._send_frames(lambda send: send(frames))

@@ -313,30 +313,41 @@ def test_the_job_waits_for_the_threads_and_pools_of_all_ranks(q, daemon, start):
     assert len(list(daemon.folder.glob("*.saved"))) == 4
 
 
+def test_a_retry_skips_no_work_of_a_slower_rank(q, daemon, start):
+    def infer():
+        import peers
+
+        for step in range(run.resume(0), 6):
+            if peers.rank() == 1:
+                time.sleep(0.05)
+                if step == 3 and run.attempt == 1:
+                    raise OSError("the file server is down")
+            Path(f"{peers.rank()}-{step}-{run.attempt}.shard").touch()
+            run.checkpoint(step + 1)
+
+    start()
+    q.result(q.submit(thunk(infer).with_options(ranks=2, retries=1)), timeout=60)
+    done = sorted(each.stem for each in daemon.folder.glob("1-*.shard"))
+    assert done == ["1-0-1", "1-1-1", "1-2-1", "1-3-2", "1-4-2", "1-5-2"]
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("how", ["behind", "together", "only rank 0"])
-def test_the_log_warns_if_a_retry_would_skip_the_work_of_a_slower_rank(q, start, how):
+def test_rank_0_can_save_alone_while_the_others_wait_for_it(q, start):
     def train():
         import peers
 
         with peers.connect() as connection:
             for step in range(5):
-                if how != "behind":
-                    connection.sendall(b".")
-                    connection.recv(1)
-                if peers.rank() == 0 or how != "only rank 0":
+                if peers.rank() == 0:
                     run.checkpoint(step)
-                if how == "behind" and peers.rank() == 1:
-                    peers.wait_for("warned")
-        time.sleep(0.3)
+                connection.sendall(b".")
+                connection.recv(1)
+        return step
 
-    worker = start()
+    start()
     id = submit(q, train)
-    if how == "behind":
-        next(item for item in q.logs(id) if "rank 1 has called run.checkpoint less often" in item["text"])
-        Path(psutil.Process(worker.pid).cwd(), "warned").touch()
-    q.result(id, timeout=60)
-    assert log_of(q, id).count("would skip work") == (how == "behind")
+    assert q.result(id, timeout=60) == 4
+    assert "no longer wait" not in log_of(q, id)
 
 
 @pytest.mark.long
