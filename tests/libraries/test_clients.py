@@ -147,11 +147,29 @@ def test_commits_before_the_first_snapshot_are_undone(light):
         light.kernel.ok("%env LAKESHORE_SNAPSHOT_EVERY=0")
 
 
+@pytest.mark.parametrize("is_own", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_the_commits_of_an_engine_are_undone(light, is_own):
+    engine = "import sqlalchemy\nengine = sqlalchemy.create_engine('sqlite:///rows.db')\n"
+    cell = (
+        "def add(n):\n    with engine.begin() as connection:\n"
+        "        connection.execute(sqlalchemy.text('insert into t values (:n)'), {'n': n})\n"
+        "for n in range(8):\n    (lambda: add(n))(), work(n)"
+    )
+    cells = [engine + cell] if is_own else [engine, cell]
+    assert "twice" not in light(TABLE, *cells, check=ROWS).text
+
+
 def test_the_commits_of_others_are_never_undone(light):
     other = "sqlite3.Connection('rows.db').executescript('insert into t values (-1)'); work(n)"
     cell = INSERTING.replace("work(n)", other)
-    assert "twice" in light(TABLE, cell, check="n").text
-    assert light.kernel.ok(f"{ROWS}.count((-1,))") == "9"
+    light.prepare(TABLE)
+    light.server.expect([6])
+    assert "would insert rows into `rows.db` again" in light.kernel.run(FRESH + cell).text
+    assert light.kernel.ok(f"{ROWS}.count((5,)), {ROWS}.count((-1,))") == "(1, 6)"
+    light.kernel.ok("db.execute('delete from t where a = 5'); db.commit()")
+    light.kernel.ok("%lakeshore requeue _lakeshore --resume", RUN + cell)
+    assert light.kernel.ok(f"[a for a, in {ROWS}[2:] if a >= 0]") == str(list(range(8)))
+    light(TABLE, cell.replace("insert into t values (?)", "insert or replace into t values (?)"), check="n")
     anew = TABLE.replace("create", "drop table if exists t; create")
     assert "started again" in light(f"{anew}\n{cell}", check=ROWS, resumes=False).text
 

@@ -59,6 +59,13 @@ loaded: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictiona
 """Those that another process has created."""
 
 
+SERVER: Final = "the database server"
+
+
+def note_statement(database: str, statement: object) -> None:
+    """Report a statement that is about to be sent to a `SERVER`. A cell that can resume replaces this."""
+
+
 def remember(client: T) -> T:
     """Add an object to `known`, and return it."""
     with contextlib.suppress(TypeError):  # it has no weak references

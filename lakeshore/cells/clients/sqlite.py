@@ -85,6 +85,17 @@ for _name in _METHODS:
         setattr(Connection, _name, calls.recording(getattr(Connection, _name)))
 
 
+def factory_at(place: Place) -> Callable[..., Connection]:
+    """Return a ``factory`` for a library's connections, so that a resumed cell can undo their commits."""
+
+    def create(*args: Any, **keywords: Any) -> Connection:
+        db = Connection(*args, **keywords)
+        db._opening, db._place = _Opening((), ""), place
+        return db
+
+    return create
+
+
 def patch(patches: Patches, module: ModuleType) -> None:
     """Record the connections that the user's code opens."""
     patches.add(lambda: module, "connect", _recording)

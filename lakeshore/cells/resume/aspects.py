@@ -144,6 +144,10 @@ class Session(Protocol):
         """End this process, and let the next attempt start at the first line. `reason` follows "because"."""
         ...
 
+    def stop(self, reason: str) -> NoReturn:
+        """Fail the cell, since resuming it would do harm. `reason` follows "because"."""
+        ...
+
 
 class Rebuild(NamedTuple):
     """The call that makes an object anew in a resuming job. The arguments are pickled with the variables.

@@ -1,4 +1,4 @@
-"""Return a cell's databases to their state at the snapshot. Otherwise, start again or name them."""
+"""Return a cell's databases to their state at the snapshot. Otherwise, start again or stop."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from lakeshore.cells.resume.files import set_aside
 from lakeshore.cells.resume.files.paths import shown, size_of, target_of, version_of
 from lakeshore.cells.resume.files.set_aside import SetAside
 from lakeshore.cells.resume.obstacles import CannotResume, Obstacle
+from lakeshore.errors import DispatchError
 from lakeshore.tracking import accesses
 
 _AT_START: Final = "databases"
@@ -30,6 +31,8 @@ _MOST_EARLY_BYTES: Final = 32 << 20
 _EXECUTING: Final = ("execute", "executemany", "executescript")
 _ENDING: Final = ("commit", "rollback", "close", "__exit__")
 _ONLY_READS: Final = re.compile(r"(?i)\s*select\b[^;]*;?\s*\Z")
+_ADDS_ROWS: Final = re.compile(r"(?is)\s*insert\s+into\b(?!.*\bon\s+(conflict|duplicate)\b)")
+_CLEARS: Final = re.compile(r"(?i)\s*(drop|delete|truncate)\s")
 _FAILURES: Final = (OSError, sqlite3.Error)
 
 
@@ -63,7 +66,7 @@ class Databases(Aspect):
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        self._commits = Commits()
+        self._commits = Commits(session.sink.remember)
         self._earlier = kinds.known.copy()
         self._own: set[str] = set()
         self._next_folder = Path()
@@ -137,6 +140,15 @@ class Databases(Aspect):
         return [path for path, before_ns in facts["times"].items() if modified_ns(path) != before_ns]
 
     def _name(self, changed: list[str], facts: _Facts) -> None:
+        sink, folder = self.session.sink, facts["folder"]
+        added: set[str] = set()
+        for each in sink.remembered():
+            if type(each) is dict and folder in each:
+                added = set() if each[folder] is None else added | {each[folder]}
+        if added & {*changed, kinds.SERVER}:
+            sink.remember({folder: None})  # whoever continues the job has decided
+            where = shown(sorted(added.intersection(changed))) or kinds.SERVER
+            self.session.stop(f"it would insert rows into {where} again, which could not be taken back")
         if changed or facts["has_server"]:
             self.session.note(
                 f"the database {shown(changed) if changed else 'on the server'} could not be restored, so "
@@ -159,7 +171,9 @@ def modified_ns(path: str) -> int:
 class Commits:
     """The commits since a snapshot, or since the start of a cell."""
 
-    def __init__(self) -> None:
+    def __init__(self, remember: Callable[[Any], None]) -> None:
+        self._remember = remember
+        self._written: set[str] = set()
         self._folder: Path | None = None
         self._limit_of: Callable[[str], int] = lambda _: 0
         self._copies: dict[str, Path | None] = {}
@@ -178,6 +192,7 @@ class Commits:
                 shutil.rmtree(self._folder, ignore_errors=True)
         self._folder = None
         self._copies = {}
+        self._written = set()
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -187,7 +202,19 @@ class Commits:
                 patches.add(lambda: cursors.Cursor, name, self._following)
             for name in _EXECUTING + _ENDING:
                 patches.add(lambda: sqlite.Connection, name, self._following)
+            patches.add(lambda: kinds, "note_statement", lambda _: self._note)
             yield
+
+    def _note(self, database: str, statement: object) -> None:
+        """Tell later attempts if repeating this one would add rows twice. It may first remove them."""
+        if self._folder is None or database in self._written or type(statement) is not str:
+            return
+        if _CLEARS.match(statement):
+            self._written.add(database)
+        elif _ADDS_ROWS.match(statement):
+            self._written.add(database)
+            with contextlib.suppress(DispatchError):  # a full disk must not disturb the cell
+                self._remember({str(self._folder): database})
 
     def _following(self, method: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(method)
@@ -197,6 +224,7 @@ class Commits:
             place = None if is_query or self._folder is None else sqlite.CONNECTION.database(db)
             if place is None:
                 return method(owner, *args, **keywords)
+            self._note(target_of(place.path), args and args[0])
             if not db.in_transaction:
                 if method.__name__ in _EXECUTING:
                     self._copy(db, target_of(place.path))

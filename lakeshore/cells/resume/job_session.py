@@ -28,6 +28,7 @@ from lakeshore.shipping import standby
 from lakeshore.tracking import accesses
 from lakeshore.tracking.reads import Reads
 from lakeshore.wire.parcel_records import label_of
+from lakeshore.worker.outcome import Declined
 from lakeshore.worker.output import Sink
 from lakeshore.worker.sigterm_effects import watch
 
@@ -130,7 +131,7 @@ class JobSession(Session):
             if self._earlier["format"] != snapshots.FORMAT:
                 raise CannotResume("another version of lakeshore has saved it")
             self._load(state)
-        except ClaimLost:
+        except (ClaimLost, Declined):
             raise
         except CannotResume as error:
             self.start_again(str(error))
@@ -176,6 +177,11 @@ class JobSession(Session):
         with contextlib.suppress(Obstacle):  # the next attempt then gets here too
             self._writer.commit(self._snapshot(None))
         self.sink.leave()
+
+    def stop(self, reason: str) -> NoReturn:
+        """Fail the job without a retry. It keeps its snapshot."""
+        fix = f"Delete its latest rows, and run `%lakeshore requeue {self.job} --resume`"
+        raise Declined("CannotResume", f"the job was not resumed, because {reason}. {fix}", retry_after=None)
 
     def _tick(self) -> None:
         super()._tick()

@@ -173,6 +173,10 @@ class Session(abc.ABC):
     def save_at(self, point: Point, depth: int, *, is_in_call: bool) -> bool:
         """Store a snapshot, and return True, unless it would take too long for now."""
 
+    def stop(self, reason: str) -> NoReturn:
+        """Fail the cell. A kernel's cell never starts again by itself."""
+        self.start_again(reason)
+
     def note(self, text: str) -> None:
         """Warn the user of a way in which the resumed cell may differ."""
         if text not in self._report.notes:

@@ -15,7 +15,7 @@ from lakeshore.cells.clients.kinds import CLIENTS, Client, remember_loaded
 from lakeshore.cells.clients.places import Place, SentPath
 from lakeshore.cells.pickling.reductions import Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
-from lakeshore.integrations.sqlalchemy.settings import PLACE
+from lakeshore.integrations.sqlalchemy.settings import PLACE, follow
 
 
 def _place_of(engine: Any) -> Place | None:
@@ -59,6 +59,7 @@ def new_engine(
         url.set(database=place.path) if place else url, **dict(creation.keywords)
     )
     vars(engine)[PLACE] = place
+    follow(engine)
     if place is not None:
         sqlalchemy.event.listen(engine, "do_connect", functools.partial(_connect_at, place))
     engine.update_execution_options(**dict(options))
