@@ -54,7 +54,8 @@ def has_variables() -> bool:
 def for_calls(plane: Plane, texts: Collection[str], allowed: Collection[str]) -> Environment | None:
     """Return the variables of some calls, or None outside a notebook.
 
-    A shared plane stores only those that the calls' `texts` name, and those that ``--env`` has `allowed`.
+    Where others can read the job, it stores only those that the calls' `texts` name, and those that
+    ``--env`` has `allowed`. A server hides the variables of a job with an owner.
     """
     if of_job.environment is not None:
         return _inherited(of_job.environment, plane)
@@ -62,18 +63,21 @@ def for_calls(plane: Plane, texts: Collection[str], allowed: Collection[str]) ->
         return None
     found = _read()
     is_shared = bool(found.plain or found.private) and not plane.trusted
+    is_public = is_shared and not user_of(plane)
     named = {name for name in found.plain if name in texts or not is_shared}
+    if not is_public:  # another account has its own programs and caches
+        named |= {name for name in found.plain if not variables.OF_MACHINE.fullmatch(name)}
     stored = {name: found.plain[name] for name in sorted(named)}
     stored |= {name: os.environ.get(name) for name in allowed}
     rest = {name: value for name, value in (found.plain | found.private).items() if name not in stored}
     withheld = sorted(name for name, value in rest.items() if value is not None)
     if is_shared:
-        readable = () if user_of(plane) else named  # a server hides the variables of a job with an owner
+        readable = named if is_public else ()
         _announce(shell.execution_count, frozenset(readable).difference(allowed), tuple(withheld))
     is_hosted = host_of(plane).placement() is not None
     sent = variables.Variables(stored, withheld, list(allowed), None if is_hosted else machine_id())
     file = None if is_hosted else private_file(plane, rest, found.everything)
-    return Environment(variables=sent.packed(), file=file, is_private=bool(found.plain) and not is_shared)
+    return Environment(variables=sent.packed(), file=file, is_private=bool(found.plain) and not is_public)
 
 
 def file_of_variables(plane: Plane) -> str | None:
@@ -106,7 +110,7 @@ def _announce(cell: int, stored: frozenset[str], withheld: tuple[str, ...]) -> N
 
 def _inherited(own: Environment, plane: Plane) -> Environment:
     """Return a job's variables for a call that it submits, perhaps to a plane with more readers."""
-    if not own["is_private"] or plane.trusted:
+    if not own["is_private"] or plane.trusted or user_of(plane):
         return own
     sent = variables.unpacked(own["variables"])
     stored = {name: sent.stored[name] for name in sent.allowed}

@@ -6,6 +6,7 @@ import argparse
 import ast
 import contextlib
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any, NotRequired, TypedDict
 
 from IPython.core.error import UsageError
@@ -14,7 +15,11 @@ from lakeshore.base.short_ids import shorten_ids
 from lakeshore.cell_jobs.held.placeholder import Placeholder
 from lakeshore.cell_jobs.sweeps import places
 from lakeshore.charts.numbers import cell_text
+from lakeshore.metrics.numbers import as_float
+from lakeshore.metrics.reports import HINTS, UNRELATED
+from lakeshore.operations.ranking import Ranking
 from lakeshore.operations.summary import listed_envelope
+from lakeshore.operations.sweep import SweepJob
 from lakeshore.operations.tables import ranking_of
 from lakeshore.planes.contract import Plane
 from lakeshore.states import State
@@ -48,6 +53,12 @@ def best_job(plane: Plane, ids: list[str], options: argparse.Namespace) -> tuple
     succeeded = [job for job in jobs if job.state == State.SUCCEEDED]
     if ranking.best is not None and ranking.deciding is not None:
         best = jobs[ranking.best]
+        if options.metric is None and not ranking.is_by_best and _rests_on_last_run(ranking, best, succeeded):
+            raise UsageError(
+                f"{ref} has no clear best job, because each job has reported {ranking.metric} for several "
+                "runs, such as folds, and only the last one would count. Choose a metric with --metric "
+                f"({', '.join(ranking.metrics)}), or pass a single job id, such as {shorten_ids(best.id)}."
+            )
         among = f"{len(jobs)} jobs" if len(succeeded) == len(jobs) else f"the {len(succeeded)} that succeeded"
         values = ranking.deciding.values
         value = cell_text(values[ranking.best])
@@ -69,6 +80,21 @@ def best_job(plane: Plane, ids: list[str], options: argparse.Namespace) -> tuple
         f"--metric, or pass a single job id, such as {shorten_ids(ids[0])}, or one "
         f"row of `%lakeshore table {ref}`."
     )
+
+
+def _rests_on_last_run(ranking: Ranking, best: SweepJob, jobs: list[SweepJob]) -> bool:
+    """Return whether the mean over each job's runs gives another winner, or may do so."""
+    means = {}
+    for job in jobs:
+        if (curve := job.metrics.get(ranking.metric)) is not None and curve.points:
+            ends = [n for n, (place, following) in enumerate(pairwise(curve.places)) if following < place]
+            finals = [*(curve.points[n] for n in ends), curve.value]
+            means[job.id] = ranking.goal * sum(map(as_float, finals)) / len(finals)
+    if best.id not in means:  # the job has returned the value
+        return False
+    has_folds = best._reported.hint == HINTS[UNRELATED]
+    is_of_one_fold = has_folds and not ranking.metric.startswith(("mean", "av", "cv"))
+    return is_of_one_fold or any(mean > means[best.id] for mean in means.values())
 
 
 @contextlib.contextmanager

@@ -20,7 +20,7 @@ from lakeshore.planes.paths import has_files_of
 _OF_RANKS: Final = re.compile(
     r"((LOCAL|ROLE|GROUP)_)?(RANK|WORLD_SIZE)|ROLE_NAME|MASTER_(ADDR|PORT)|TORCHELASTIC_\w+"
 )
-_OF_MACHINE: Final = re.compile(
+OF_MACHINE: Final = re.compile(
     r"(PYTHON|\w*(LIBRARY|PLUGIN)_)?PATH|\w*(HOME|CACHE|CACHE_DIR|CERT_FILE|CA_BUNDLE)|TMPDIR"
 )
 """Variables that tell programs and libraries where their own files are."""
@@ -113,7 +113,7 @@ def _may_choose_gpus(name: str, value: str | None, *, is_automatic: bool) -> boo
 
 
 def _is_foreign_path(name: str, sent: Variables) -> bool:
-    if name in sent.allowed or not _OF_MACHINE.fullmatch(name) or has_files_of(sent.machine):
+    if name in sent.allowed or not OF_MACHINE.fullmatch(name) or has_files_of(sent.machine):
         return False
     value = sent.stored[name] or ""
     is_missing = bool(PureWindowsPath(value).root) and not os.access(Path(value).parent, os.X_OK)

@@ -1,7 +1,8 @@
-"""Warn if a job receives a key through `result_of`, but reads another version of its file.
+"""Stop a job that receives a key from one job through `result_of`, but reads another version of its file.
 
 `run.read` returns the latest version, since the jobs of a chain may update one file in turn. In a sweep whose
-jobs all write ``model.pt``, that is another job's model, and only the user knows which one was meant.
+jobs all write ``model.pt``, that is another job's model, and only the user knows which one was meant. If
+several jobs have sent the key, they probably share the file, so the reader gets only a warning.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.context import stamp_of
-from lakeshore.errors import DispatchError
+from lakeshore.errors import DispatchError, KeyContractError
 from lakeshore.outputs.entries import parents_of
 from lakeshore.outputs.layout import Ledger
 from lakeshore.planes.files import FILES, JOBS, job_key
@@ -47,7 +48,13 @@ class ReceivedKeys:
                 parts += islice(items, _MOST_PARTS - len(parts))
 
     def warning_for(self, root: Path, key: str, path: Path) -> str | None:
-        """Return a warning if the latest version of a key, at `path`, is not that of a job which sent it."""
+        """Return a warning if the latest version of a key, at `path`, is not that of a job which sent it.
+
+        Raises
+        ------
+        KeyContractError
+            If only that job has sent it.
+        """
         scope = f"{self._state.envelope.prefix}/"
         for name, place in zip((key, *parents_of(key)), (path, *path.parents), strict=False):
             senders = self._senders.get(name) or self._senders.get(name.removeprefix(scope)) or set()
@@ -55,13 +62,17 @@ class ReceivedKeys:
                 if len(self._checked) >= _MOST_CHECKS or (job, name) in self._checked:
                     break
                 self._checked.add((job, name))
-                with contextlib.suppress(DispatchError, OSError), unobserved():  # a check never fails the job
+                with contextlib.suppress(DispatchError, OSError), unobserved():  # an outage is no difference
                     if self._differs(job, root, name, place, has_other_senders=len(senders) > 1):
-                        return (
+                        text = (
                             f"the file {name!r} from run.read is not the version that job {job} "
                             "wrote. To read each job's file, give the jobs different keys, for example with "
                             "run.invocation_id"
                         )
+                        if len(senders) > 1:
+                            return text
+                        self._checked.discard((job, name))
+                        raise KeyContractError(f"{text}. For the latest version, open run.root / key")
         return None
 
     def _differs(self, job: str, root: Path, key: str, path: Path, *, has_other_senders: bool) -> bool:

@@ -15,7 +15,17 @@ import pytest
 from support.long_form import LONG, new_seeds
 from support.small_disk import mounted
 
-from lakeshore import Dispatch, HttpDispatch, SyncQueue, result_of, run, run_worker, settings, thunk
+from lakeshore import (
+    Dispatch,
+    HttpDispatch,
+    KeyContractError,
+    SyncQueue,
+    result_of,
+    run,
+    run_worker,
+    settings,
+    thunk,
+)
 from lakeshore.base import copying
 from lakeshore.cli.app import run as cli
 from lakeshore.errors import DispatchError
@@ -162,21 +172,29 @@ def test_jobs_keep_their_versions_in_turn_and_at_once(lab):
     assert [job.fetch() for job in jobs] == list("01234")
 
 
-def warnings_of_reader(lab, senders, key, root=None):
+def objections_of_reader(lab, senders, key, root=None):
     reader = Job(lab, result_of([job.id for job in senders])).start(root or lab.root)
-    reader.do(lambda: [run.read(key), run.read(key)])
-    return re.findall(r"not the version that job (\w+)", str(list(lab.q.logs(reader.end(None).id))))
+
+    def read():
+        try:
+            return str([run.read(key), run.read(key)])
+        except KeyContractError as error:
+            return str(error)
+
+    raised = reader.do(read)
+    logged = str(list(lab.q.logs(reader.end(None).id)))
+    return re.findall(r"not the version that job (\w+)", raised if len(senders) == 1 else logged)
 
 
 @both_planes
-def test_a_job_is_warned_if_it_reads_another_version_than_it_has_received(lab):
+def test_a_job_cannot_read_another_version_than_it_has_received(lab):
     first, last = (lab.job().write(text).fill(a=text).end(["model", "out"]) for text in "12")
     for key in ("model", "out", "out/a"):
-        assert warnings_of_reader(lab, [first], key) == [first.id]
-        assert warnings_of_reader(lab, [last], key) == []
-    assert warnings_of_reader(lab, [first, last], "model") == [first.id]
-    assert warnings_of_reader(lab, [lab.job().end("model")], "model") == []
-    assert warnings_of_reader(lab, [last, lab.job().fill(b="3").end("out")], "out") == []
+        assert objections_of_reader(lab, [first], key) == [first.id]
+        assert objections_of_reader(lab, [last], key) == []
+    assert objections_of_reader(lab, [first, last], "model") == [first.id]
+    assert objections_of_reader(lab, [lab.job().end("model")], "model") == []
+    assert objections_of_reader(lab, [last, lab.job().fill(b="3").end("out")], "out") == []
 
 
 def test_a_job_can_receive_a_graph_with_cycles(lab):
@@ -192,12 +210,12 @@ def test_a_job_can_receive_a_graph_with_cycles(lab):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lab", ["server"], indirect=True)
-def test_a_job_is_warned_of_a_downloaded_or_outdated_version(lab, tmp_path):
+def test_a_job_cannot_read_a_downloaded_or_outdated_version(lab, tmp_path):
     first = lab.job().write("1").end()
     last = lab.job(tmp_path / "second").write("2").end()
-    assert warnings_of_reader(lab, [last], "model") == [last.id]
-    assert warnings_of_reader(lab, [first], "model", tmp_path / "third") == [first.id]
-    assert warnings_of_reader(lab, [last], "model", tmp_path / "fourth") == []
+    assert objections_of_reader(lab, [last], "model") == [last.id]
+    assert objections_of_reader(lab, [first], "model", tmp_path / "third") == [first.id]
+    assert objections_of_reader(lab, [last], "model", tmp_path / "fourth") == []
 
 
 @pytest.mark.slow
