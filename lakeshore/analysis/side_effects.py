@@ -24,7 +24,6 @@ _ATTRIBUTE_CHANGES: Final = frozenset({"STORE_ATTR", "DELETE_ATTR"})
 _ITEM_CHANGES: Final = frozenset({"STORE_SUBSCR", "DELETE_SUBSCR"})
 _CALLS: Final = frozenset({"CALL", "CALL_KW", "CALL_FUNCTION_EX"})
 _SETTERS: Final = frozenset({"setattr", "delattr", "__dict__", "vars"})
-_UNORDERED_METHODS: Final = frozenset({"add", "update", "discard", "remove", "clear"})
 
 
 class BareCall(NamedTuple):
@@ -33,14 +32,6 @@ class BareCall(NamedTuple):
     function: Dotted
     arguments: tuple[Dotted, ...]
     line: int
-
-
-class Use(NamedTuple):
-    """One place at which code reads a global."""
-
-    variable: str
-    line: int
-    is_in_loop: bool
 
 
 class SideEffects(NamedTuple):
@@ -54,15 +45,12 @@ class SideEffects(NamedTuple):
         The containers of which it assigns or deletes an item.
     attribute_names : frozenset of str
         The names of all attributes that it may assign, on any object except ``self``.
-    ordered : tuple of Use
-        The uses of globals that may depend on their order, if they are sets.
     """
 
     assigned: tuple[Dotted, ...]
     with_new_items: tuple[Dotted, ...]
     attribute_names: frozenset[str]
     calls: tuple[BareCall, ...]
-    ordered: tuple[Use, ...]
 
 
 @functools.lru_cache(maxsize=4096)
@@ -78,7 +66,6 @@ def side_effects_of(code: CodeType) -> SideEffects:
         with_new_items=tuple(_with_new_items(steps, reads)),
         attribute_names=_attribute_names(code, steps),
         calls=tuple(_bare_calls(steps, reads)),
-        ordered=tuple(_ordered(steps, reads)),
     )
 
 
@@ -158,20 +145,3 @@ def _loops(steps: Sequence[dis.Instruction]) -> list[range]:
     jumps = [step for step in steps if "JUMP_BACKWARD" in step.opname]
     # That kind of jump waits for a coroutine.
     return [range(jump.argval, jump.offset) for jump in jumps if not jump.opname.endswith("NO_INTERRUPT")]
-
-
-def _ordered(steps: Sequence[dis.Instruction], reads: Sequence[Read]) -> Iterator[Use]:
-    loops = _loops(steps)
-    for read in reads:
-        if _may_need_order(steps, read):
-            step = steps[read.start]
-            yield Use(read.name.variable, line_of(step), any(step.offset in loop for loop in loops))
-
-
-def _may_need_order(steps: Sequence[dis.Instruction], read: Read) -> bool:
-    if read.name.is_local or steps[read.end].opname == "CONTAINS_OP":
-        return False
-    before = steps[max(0, read.start - 2) : read.start]
-    if any(step.argval in ("len", "sorted") for step in before):
-        return False
-    return _UNORDERED_METHODS.isdisjoint(read.name.attributes)

@@ -109,6 +109,12 @@ def test_a_kept_module_keeps_its_data_if_the_cell_finds_it_again(notebook):
     assert times_run(notebook, 2) == 2
 
 
+def test_a_set_that_is_hashed_by_address_is_named(notebook):
+    sets = "class Node: pass\nnodes, words = {Node() for _ in range(9)}, set('abcdef')\n"
+    seen = same_as_plain(notebook, "pass", f"{sets}for step in range(4):\n    reached(step, 2)", "len(nodes)")
+    assert "the sets in `nodes` may have another order" in seen.text
+
+
 def test_patches_own_modules_and_figures_and_set_up_calls_are_restored(notebook):
     (notebook.folder / "own.py").write_text(OWN_MODULE)
     seen = same_as_plain(notebook, "sys.modules.pop('own', None)", PATCHES, "seen")

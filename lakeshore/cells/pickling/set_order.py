@@ -19,6 +19,7 @@ import pickle
 import sys
 from array import array
 from collections import defaultdict
+from collections.abc import Iterable
 from itertools import compress, count
 from typing import Any, Final, NamedTuple
 
@@ -121,10 +122,12 @@ def restore(loader: pickle.Unpickler, file: io.BytesIO) -> None:
                 this_pass.reordered.append(items)
 
 
-def take_unarranged() -> list[Any]:
-    """Return the sets that were loaded since the last call, and have lost their order to the fallback."""
+def take_unarranged(variables: Iterable[object] = ()) -> list[Any]:
+    """Return the new sets that have lost their order to the fallback, or among `variables` to new hashes."""
     this_pass = passes.current() or passes.Pass()
-    sets = [items for items in this_pass.unarranged if len(items) > 1]
+    named = set(map(id, variables))
+    rehashed = (items for items in this_pass.reordered if id(items) in named)
+    sets = [items for items in (*this_pass.unarranged, *rehashed) if len(items) > 1]
     this_pass.unarranged.clear()
     return sets
 

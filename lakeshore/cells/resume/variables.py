@@ -126,7 +126,7 @@ def restore(
     if applied.stale:
         raise CannotResume("its changes to the notebook's objects could not be applied")
     job_variables.note_replaced(ending["replaced"])
-    if sets := set_order.take_unarranged():
+    if sets := set_order.take_unarranged(variables_in(table.namespace).values()):
         note(_reordering(sets, table))
     return {name: value for name, value in applied.others.items() if Kind.CELL.includes(name)}
 

@@ -9,6 +9,7 @@ import gc
 import inspect
 import math
 import os
+import re
 import threading
 import time
 import weakref
@@ -40,7 +41,7 @@ from lakeshore.worker.running import gpu_memory
 
 _WAIT_SECONDS: Final = 0.05
 """A thread that waits for another one's load can be cancelled this often."""
-_OF_WEIGHTS: Final = frozenset({".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".keras"})
+_OF_WEIGHTS: Final = re.compile(r"^(\w+_)?model[.-]|\.(bin|pth?|ckpt|h5)$")
 
 
 class _Call(NamedTuple):
@@ -177,7 +178,7 @@ def _kept_for(call: _Call, loader: _Loader, job: Borrower | None) -> _Kept:
     arguments = working_folder(), tuple(sorted(call.kwargs)), *(each.number for each in given)
     kept = _find(call, version, arguments, job)
     if kept is None:
-        value = _load(call) if job is None else _load_in_job(call, version)
+        value = _load(call) if job is None else _load_in_job(call)
         version.checksums.add(_checksum(call, call.loader).number)
         contents = contents_of(value)
         own_classes = set(map(type, contents.instances))
@@ -237,10 +238,10 @@ def _find(call: _Call, version: _Version, arguments: Hashable, job: Borrower | N
 
 def _suits(kept: _Kept, call: _Call, version: _Version, arguments: Hashable, job: Borrower | None) -> bool:
     """Return whether a value is that of a call, after giving it the caller's classes if necessary."""
-    if kept.arguments != arguments:
-        return False
     if any(stamp_of(path) != loaded for path, loaded in kept.files.items()):
         version.values.remove(kept)
+        return False
+    if kept.arguments != arguments:
         return False
     is_new_job = job is not None and job not in kept.borrowers
     outdated = next((each.description for each in kept.ties if is_new_job and not each.is_current), None)
@@ -262,17 +263,8 @@ def _suits(kept: _Kept, call: _Call, version: _Version, arguments: Hashable, job
     return True
 
 
-def _load_in_job(call: _Call, version: _Version) -> object:
-    """Free the values of earlier versions of a file first, and other unused ones if the load lacks memory."""
-    files, n_values = _files_named(call), len(version.values)
-    version.values = [
-        kept
-        for kept in version.values
-        if kept.returned_at == math.inf
-        or all(files.get(path, then) == then for path, then in kept.files.items())
-    ]
-    if len(version.values) < n_values:
-        _give_memory_back()
+def _load_in_job(call: _Call) -> object:
+    """Load a value, and free the unused ones if that lacks memory."""
     try:
         return _load(call)
     except Exception as error:
@@ -301,7 +293,7 @@ def _files_named(call: _Call) -> dict[str, FileVersion | None]:
     paths = [str(each) for each in given if issubclass(type(each), (str, PurePath))]
     for folder in list(filter(os.path.isdir, paths)):
         with contextlib.suppress(OSError):  # its other files may be logs, which every job changes
-            paths += [str(each) for each in Path(folder).iterdir() if each.suffix in _OF_WEIGHTS]
+            paths += [str(each) for each in Path(folder).iterdir() if _OF_WEIGHTS.search(each.name)]
     return {path: stamp_of(path) for path in paths if os.path.isfile(path)}  # noqa: PTH113 - it raises no error
 
 

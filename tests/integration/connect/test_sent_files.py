@@ -174,11 +174,3 @@ def test_a_background_cell_gets_the_file_that_it_has_lacked_and_returns_its_own(
     notebook.ok("%lakeshore load _lakeshore")
     assert notebook.value("same") == [9 * 2**20]
     assert [path.read_text() for path in notebook.folder.glob("scores*")] == ["0.9"]
-
-
-def test_opencv_does_not_return_none_for_an_image_that_was_not_sent(notebook):
-    pytest.importorskip("cv2")
-    notebook.write({"big/x.pgm": "P5 1 1 255 x"})
-    os.truncate(notebook.folder / "big/x.pgm", 9 * 2**20)
-    notebook.run(f"import cv2\nimage = repr(cv2.imread({backwards('big/x.pgm')}, 0))")
-    assert "120" in notebook.value("image")

@@ -36,8 +36,3 @@ def test_only_calls_outside_loops_whose_result_is_discarded_are_bare(effects):
     found = effects(f"a.b(1, c=d.e)\nx = f()\n{loops}with m():\n    ''.join(o)\nk(*l)")
     calls = [(str(call.function), list(map(str, call.arguments))) for call in found.calls]
     assert calls == [("a.b", ["d.e"]), ("k", ["l"])]
-
-
-def test_membership_and_size_do_not_depend_on_order(effects):
-    found = effects("1 in a\nb.add(1)\nlen(c)\nlist(d)\ne.pop()")
-    assert {use.variable for use in found.ordered} & set("abcde") == {"d", "e"}

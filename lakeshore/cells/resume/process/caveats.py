@@ -10,8 +10,6 @@ from collections.abc import Iterator, Sequence
 from types import ModuleType
 from typing import Any, Final, TypedDict
 
-from blake3 import blake3
-
 from lakeshore.analysis import bytecode
 from lakeshore.analysis.code_objects import is_top_level
 from lakeshore.analysis.modules import is_own
@@ -22,7 +20,6 @@ from lakeshore.base.integrations.facts import Role
 from lakeshore.base.integrations.registry import facts_of
 from lakeshore.base.text import duration, some
 from lakeshore.cells import scripts
-from lakeshore.cells.ending import variables_in
 from lakeshore.cells.resume.aspects import Aspect, Session
 from lakeshore.cells.resume.features import SUPPORT
 from lakeshore.cells.resume.process.addresses import address_of
@@ -53,23 +50,19 @@ class _Facts(TypedDict):
         The time of the snapshot, if the cell reads any clock.
     clock_origin : float or None
         The time at which the monotonic clock was 0, if the cell reads that clock.
-    orders : dict
-        A digest of the order of each set that the cell may iterate over, by the name of its variable.
     """
 
     notes: list[str]
     timed_at: float | None
     clock_origin: float | None
-    orders: dict[str, bytes | None]
 
 
 class Caveats(Aspect):
-    """Calls that set up a library, readings of clocks, the order of sets, and boosters."""
+    """Calls that set up a library, readings of clocks, and boosters."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self._has_booster = False
-        self._orders: dict[str, bytes | None] = {}
 
     def check(self, objects: Sequence[Any]) -> None:
         """Look for boosters, whose pickles have their trees, but not their random state."""
@@ -98,20 +91,7 @@ class Caveats(Aspect):
             notes=notes,
             timed_at=time.time() if _reads_clock(code) else None,
             clock_origin=None if _CLOCKS.isdisjoint(code.identifiers) else _clock_origin(),
-            orders={name: _order_of(self.session.namespace[name]) for name in self._sets_in_use(code)},
         )
-
-    def _sets_in_use(self, code: UserCode) -> set[str]:
-        """Return the variables that are sets, and whose order the rest of the cell may depend on."""
-        namespace = self.session.namespace
-        variables = variables_in(namespace)  # a snapshot has no others, such as the compiler's own sets
-        names = set()
-        for each in code.codes:
-            for use in each.effects.ordered if each.names is namespace else ():
-                is_past = is_top_level(each.code) and use.line < _running_line(each) and not use.is_in_loop
-                if not is_past and type(variables.get(use.variable)) in (set, frozenset):
-                    names.add(use.variable)
-        return names
 
     def _skipped_calls(self, code: UserCode) -> Iterator[str]:
         """Yield the calls that may have changed a library's own state, since they change no variable."""
@@ -135,15 +115,6 @@ class Caveats(Aspect):
                 "the cell resumed on another machine or after a reboot, so the durations that it has started "
                 "to measure with `perf_counter` or `monotonic` are wrong. `time.time` is not affected"
             )
-        self._orders = facts["orders"]
-
-    def restore(self, objects: None) -> None:
-        """Name the sets whose order has changed."""
-        for name, order in sorted(self._orders.items()):
-            if order != _order_of(self.session.namespace[name]):
-                self.session.note(
-                    f"the set `{name}` has another order since the cell resumed. Use `sorted` if that matters"
-                )
 
 
 def _reads_clock(code: UserCode) -> bool:
@@ -157,14 +128,6 @@ def _reads_clock(code: UserCode) -> bool:
 
 def _clock_origin() -> float:
     return time.time() - time.monotonic()
-
-
-def _order_of(items: Any) -> bytes | None:
-    """Return a digest of the order of a set. Other objects than plain values are told apart by their hash."""
-    with ignoring_errors():
-        keys = [item if type(item) in ATOMS else hash(item) for item in items]
-        return blake3(ascii(keys).encode()).digest(8)
-    return None
 
 
 def _running_line(code: Code) -> int:
