@@ -39,8 +39,8 @@ def may_read(user: str | None, owner: str | None, tags: Collection[str]) -> bool
 
 def privacy_of(id: str, owner: str | None) -> str:
     """Return the message for a job that the caller may not read."""
-    whose = "has no owner, and" if owner is None else f"belongs to {owner}, and"
-    return f"job {id} {whose} is private. Ask {owner or 'an admin'} to run: lakeshore share {id}"
+    whose = "" if owner is None else f"belongs to {owner}, and "
+    return f"job {id} {whose}is private. Ask {owner or 'an admin'} to run: lakeshore share {id}"
 
 
 def reason_to_wait(error: str | None) -> str | None:

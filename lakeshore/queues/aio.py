@@ -23,7 +23,7 @@ from lakeshore.planes.contract import Claimed, JobRow, Plane, check_id, linked
 from lakeshore.queues import failures, stream
 from lakeshore.queues.job import Job, load
 from lakeshore.queues.notice import Notify
-from lakeshore.queues.stream import Stream, Topic, decode
+from lakeshore.queues.stream import QUIET_SECONDS, Stream, Topic, decode
 from lakeshore.queues.sync import SyncQueue
 from lakeshore.wire import Event, LargeResult, unpack
 
@@ -388,16 +388,16 @@ class AsyncTopic:
         return AsyncStream(self.plane, self.name, since=since, timeout=timeout, of_row=False)
 
     async def listen(
-        self, since: int = -1, timeout: float | None = 5.0, with_seq: bool = False
+        self, since: int = -1, timeout: float | None = QUIET_SECONDS, with_seq: bool = False
     ) -> AsyncIterator[Any]:
-        """Yield the topic's values until the topic is closed or no value arrives for `timeout` seconds.
-
-        If `with_seq` is true, yield ``(seq, value)`` pairs.
-        """
+        """Yield the topic's values until it is closed or silent. See `Topic.listen`."""
         stream = self.stream(since, timeout)
-        with contextlib.suppress(WaitTimeout):
+        try:
             async for value in stream:
                 yield (stream.cursor, value) if with_seq else value
+        except WaitTimeout:
+            if timeout is QUIET_SECONDS and stream.cursor != since:
+                raise
 
 
 async def awake(waiting: Awaitable[T]) -> T:

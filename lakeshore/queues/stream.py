@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -223,6 +222,13 @@ class Stream:
         hooks.show_stream(self)
 
 
+class _Default(float):
+    """A timeout that the caller has not chosen."""
+
+
+QUIET_SECONDS: Final = _Default(5.0)
+
+
 class Topic:
     """A named stream of values that any client of the plane can post to.
 
@@ -298,15 +304,21 @@ class Topic:
         """Return a stream of the topic's values. It raises `WaitTimeout` after `timeout` idle seconds."""
         return Stream(self.plane, self.name, since=since, timeout=timeout, of_row=False)
 
-    def listen(self, since: int = -1, timeout: float | None = 5.0, with_seq: bool = False) -> Iterator[Any]:
+    def listen(
+        self, since: int = -1, timeout: float | None = QUIET_SECONDS, with_seq: bool = False
+    ) -> Iterator[Any]:
         """Yield the topic's values until the topic is closed or no value arrives for `timeout` seconds.
 
-        If `with_seq` is true, yield ``(seq, value)`` pairs.
+        If `with_seq` is true, yield ``(seq, value)`` pairs. Unless you pass a `timeout`, silence after a
+        value raises `WaitTimeout`, because the values so far may be only a part.
         """
         stream = self.stream(since, timeout)
-        with contextlib.suppress(WaitTimeout):
+        try:
             for value in stream:
                 yield (stream.cursor, value) if with_seq else value
+        except WaitTimeout:
+            if timeout is QUIET_SECONDS and stream.cursor != since:
+                raise
 
 
 def decode(result: bytes, plane: Plane, id: str) -> Any:

@@ -243,7 +243,7 @@ class ServerContext:
 
     def readable(self, ns: str, token: Token | None) -> NamespaceStore:
         """Return a namespace as a token may read it. Admins and the shared workers read everything."""
-        if token is None or token.role != "producer":
+        if token is None or token.role != "producer" or token.is_lent:
             return self.plane(ns)
         key = ns, token.digest
         plane = self._readable.get(key) or ProducerStore(self.plane(ns), token)

@@ -28,7 +28,7 @@ def local_page(store: Store) -> HttpDispatch:
     if store not in _clients:
         app = create_app(store, Options(hosts=("*",)))
         url = _servers.enter_context(background(app))
-        token = app.context.tokens.lend(ns=store._ns, role="admin")
+        token = app.context.tokens.lend(ns=store._ns, role="producer")
         _clients[store] = HttpDispatch(url, token=token, namespace=store._ns)
         _servers.callback(_clients[store].close)
     return _clients[store]

@@ -58,6 +58,8 @@ class Token:
     revoked: bool = False
     former: tuple[str, ...] = ()
     user: str | None = None
+    is_lent: bool = False
+    """Whether it is for the user of this process, who can read the whole store anyway."""
 
     @property
     def id(self) -> str:
@@ -121,7 +123,7 @@ class Tokens:
     def lend(self, *, ns: str, role: str) -> str:
         """Create an in-memory token that is valid until this process exits."""
         text = PREFIX + secrets.token_urlsafe(32)
-        self._lent[digest(text)] = Token(digest(text), ns, role)
+        self._lent[digest(text)] = Token(digest(text), ns, role, is_lent=True)
         return text
 
     def declare(self, text: str, *, ns: str, role: str, name: str = "", user: str | None = None) -> Token:

@@ -1,6 +1,7 @@
 """Names, keys, reuse and bulk commands apply to a member's own jobs, whose variables are private."""
 
 import ast
+import re
 from dataclasses import replace
 
 import pytest
@@ -63,8 +64,9 @@ def test_a_shared_job_is_readable_without_its_variables(lab):
         assert alice.ok("n = 0", cell, "n") == str(len(SECRET))
         id = ast.literal_eval(alice.ok("str(_lakeshore)"))
         assert SECRET.encode() in lab.plane("alice").envelope(id)
-        for command in ("logs", "result", "load", "fetch", "fetch --project p"):
+        for command in ("logs", "result", "load --allow-pickled", "fetch", "fetch --project p"):
             assert f"Ask alice to run: lakeshore share {id}" in bob.run(f"%lakeshore {command} {id}").text
+        assert re.search("(?s)succeeded.*is private", bob.run(f"%lakeshore stream {id} --text --wait").text)
         assert "HF_TOKEN" not in bob.ok(f"%lakeshore show {id}")
         alice.ok("%lakeshore share _lakeshore")
         assert "HF_TOKEN" in bob.ok(f"%lakeshore show {id}")

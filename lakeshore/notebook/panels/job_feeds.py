@@ -219,10 +219,14 @@ class JobFeed:
         if row is not None:
             self._take_row(row)
         deadline = time.monotonic() + POLL_SECONDS
-        changed = self._take_values(deadline)
+        privacy = None if row is None else row.get("private")
+        changed = not privacy and self._take_values(deadline)
         finished = self._values.finished
         notes = []
-        if self._is_job:
+        if row is not None and privacy:
+            finished = row["state"] in TERMINAL
+            notes = [privacy]
+        elif self._is_job:
             changed |= self._take_log(deadline) | self._take_progress(deadline)
             if row is None:
                 finished = True
@@ -230,7 +234,7 @@ class JobFeed:
             else:
                 is_read = finished and self._log.finished and self._progress.finished
                 finished = is_read and row["state"] in TERMINAL
-        if not finished or row is None:
+        if not finished or row is None or privacy:
             self._variables = None
             self.has_variables = False
         elif self._offers_load and not self._take_variables(row):

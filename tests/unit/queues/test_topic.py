@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 
 import pytest
 
-from lakeshore import Dispatch, DispatchError, SyncQueue, WaitTimeout, wire
+from lakeshore import Dispatch, DispatchError, Queue, SyncQueue, WaitTimeout, wire
 
 
 @pytest.fixture
@@ -57,6 +58,19 @@ def test_listen_ends_in_silence_where_stream_raises(topic):
     assert next(stream) == 1
     with pytest.raises(WaitTimeout):
         next(stream)
+
+
+@pytest.mark.slow
+def test_listen_does_not_pass_off_a_part_of_the_values_as_all(topic):
+    async def listened(name):
+        return [value async for value in Queue("gpu", dispatch=topic.plane).topic(name).listen()]
+
+    async def all_at_once():
+        calls = asyncio.to_thread(list, topic.listen()), listened("metrics"), listened("empty")
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    topic.post(1)
+    assert list(map(type, asyncio.run(all_at_once()))) == [WaitTimeout, WaitTimeout, list]
 
 
 def test_listen_with_seq_resumes(topic):
