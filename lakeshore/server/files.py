@@ -414,12 +414,15 @@ class FileRoutes(Routes):
     def _check_token(self, grant: Grant) -> None:
         """Raise `Refusal` unless the token that requested the URL is still valid. Blocks."""
         tokens, token = self._context.tokens, grant.token
-        if self._context.options.auth and not (token and (tokens.cached(token) or tokens.get(token))):
+        valid = (tokens.cached(token) or tokens.get(token)) if token else None
+        if self._context.options.auth and valid is None:
             raise Refusal(
                 "forbidden",
                 "this presigned URL was requested with a token that is now revoked or expired. Request a "
                 "new URL with a valid token.",
             )
+        if grant.key.storage == JOBS:  # the job may no longer be shared
+            self._context.readable(grant.key.ns, valid).check_readable(grant.key.name.partition("/")[0])
 
     def _check_grant(self, request: Request, grant: Grant) -> None:
         """Raise unless the file may still be written: the token is valid and the claim is current. Blocks."""

@@ -346,7 +346,12 @@ def test_a_job_is_private_until_its_owner_shares_it(server, owner):
         queue.share("failed", "done")
         shared = markers_read_by(server, tokens["bob"], content)
         assert shared == set(PARTS) - {"named-file", "code", "schedule"} | public
+        asked = {"key": "done/model.pt", "operation": "get"}
+        path = protocol.PRESIGN.path(ns="default", name="jobs")
+        url = server.post(path, json.dumps(asked).encode(), token=tokens["bob"]).reply["url"]
+        assert server.http.get(url).status_code == 200
         queue.unshare("failed", "done")
+        assert server.http.get(url).status_code == 403
         assert markers_read_by(server, tokens["bob"], content) == public
 
 
