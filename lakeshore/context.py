@@ -691,7 +691,7 @@ def mark(path: Path, stamp: str) -> None:
     """Record in LAKESHORE_HOME that a file is a downloaded copy with this stamp."""
     mark_path = _mark_path(path)
     with contextlib.suppress(OSError):  # an unmarked copy is simply treated as a local file
-        mark_path.parent.mkdir(parents=True, exist_ok=True)
+        mark_path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         mark_path.write_text(stamp)
 
 

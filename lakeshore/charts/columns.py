@@ -11,7 +11,7 @@ from typing import Any, Final
 from msgpack import ExtType
 
 from lakeshore import wire
-from lakeshore.metrics.numbers import MAX_KEYS, number_of
+from lakeshore.metrics.numbers import MAX_KEYS, MAX_METRICS, number_of
 from lakeshore.wire.envelope import short_text
 
 TEXT: Final = 200
@@ -54,13 +54,13 @@ def result_columns(value: Any) -> dict[str, Any]:
     if type(value) is dict:
         items = ((key, item) for key, item in value.items() if type(key) is str)
         every = (leaf for key, item in items for leaf in _leaves(key, item, _DEPTH))
-        leaves = list(islice((leaf for leaf in every if number_of(leaf[1]) is not None), MAX_KEYS))
+        leaves = list(islice((leaf for leaf in every if number_of(leaf[1]) is not None), MAX_METRICS))
     elif type(value) is tuple and 0 < len(value) <= MOST_ITEMS:
         leaves = [leaf for n, item in enumerate(value) for leaf in _leaves(f"result[{n}]", item, _DEPTH)]
     else:
         leaves = [("result", value)]
     columns: dict[str, Any] = {}
-    for name, leaf in leaves[:MAX_KEYS]:
+    for name, leaf in leaves[:MAX_METRICS]:
         if (number := number_of(leaf)) is not None:
             columns[unused_name(name, columns)] = number
         elif leaf is not None and type(leaf) is not ExtType and (text := _text_of(leaf)):

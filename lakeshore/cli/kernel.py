@@ -130,8 +130,7 @@ def _keep(
 ) -> None:
     from lakeshore.kernel.client import commands
 
-    text = commands.keep(commands.find(kernel) if kernel else None, is_for_all=all, undoes=undo)
-    output.answer({"kept": not undo}, text, json=json)
+    output.answer({"kept": True}, commands.ALWAYS_KEPT, json=json)
 
 
 @kernel_app.command("remove", help=_HELP["remove"])

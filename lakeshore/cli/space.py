@@ -17,7 +17,7 @@ from lakeshore.cli.jobs import Owner, Yes, confirm, find_all, read_states
 from lakeshore.cli.options import Ids, Json, States, read_value, with_any_plane, with_plane
 from lakeshore.cli.output import FAILED, answer, progress_bar
 from lakeshore.errors import DispatchError
-from lakeshore.operations import space
+from lakeshore.operations import disk_use, space
 from lakeshore.operations.left_files import Expiry, FilePruning
 from lakeshore.operations.ownership import pruning, selecting
 from lakeshore.operations.prune_progress import ProgressLines
@@ -47,6 +47,7 @@ def status(
         raise typer.BadParameter(f"status takes no job. To see one, run: lakeshore show {ref}")
     counts = plane.queues()
     found = space.space_of(plane)
+    parts = disk_use.parts_of(found, "lakeshore")
 
     def show(_: object) -> None:
         output.print_queues(summarize_queues(plane, counts))
@@ -54,8 +55,12 @@ def status(
             typer.echo(f"\nstore size: {space.space_text(found)}")
             if found.largest:
                 output.print_table(space.largest_table(plane, found), if_empty="", optional=("job",))
+        if parts:
+            typer.echo()
+            output.print_table([part.cells() for part in parts], if_empty="")
 
-    answer({"queues": counts, **({} if found is None else found.to_data())}, show, json=json)
+    data = {"queues": counts, "parts": [part._asdict() for part in parts]}
+    answer(data | ({} if found is None else found.to_data()), show, json=json)
 
 
 @with_plane
@@ -81,9 +86,7 @@ def delete(
         ids = list(dict.fromkeys(id for ref in refs for id in find_all(plane, ref)))
     if len(ids) > len(refs) and not (yes or dry_run):
         confirm("delete", len(ids), f" that match {visible(', '.join(refs))}, in any queue")
-    removal = capabilities(plane).delete(ids, dry_run=dry_run)
-    if not dry_run:
-        space.reclaim(plane, ids)
+    removal = space.delete(plane, ids, dry_run=dry_run)
     data = _data(removal, "deleted", dry_run=dry_run) | {"refused": removal.refused}
     answer(data, space.deleted_text(removal, dry_run=dry_run), json=json)
     _report_unknown(plane)

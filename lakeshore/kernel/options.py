@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-KEPT_SECONDS: Final = 30 * 86400.0
-"""A kernel that has not run for this long is deleted. See `lakeshore.kernel.host.expiry`."""
 KEPT_PREFIX: Final = "kept-"
 """The start of the name of a save that could not be restored whole."""
 INCOMING: Final = 1

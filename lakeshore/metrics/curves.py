@@ -11,7 +11,7 @@ from lakeshore.metrics.forms import CHECKED_COUNTS, Forms, alternates
 from lakeshore.metrics.layout import Pair
 from lakeshore.metrics.numbers import (
     EXACT_POINTS,
-    MAX_KEYS,
+    MAX_METRICS,
     MAX_POINTS,
     Group,
     Metric,
@@ -389,7 +389,7 @@ class Curves:
     def _curve(self, key: str, axis: str) -> _Curve | None:
         """Return the curve for a new value. Values of one key on two different axes get two curves."""
         curve = self._curves.get(key)
-        if curve is None and len(self._curves) < MAX_KEYS:
+        if curve is None and len(self._curves) < MAX_METRICS:
             curve = self._curves[key] = _Curve(Metric(key, axis=axis))
             self.renamed.discard(key)
         elif curve is not None and axis and curve.written.axis not in ("", axis):

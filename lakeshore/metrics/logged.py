@@ -11,6 +11,7 @@ from lakeshore.metrics.numbers import (
     LONGEST_KEY,
     MAX_GOALS,
     MAX_KEYS,
+    MAX_METRICS,
     as_float,
     number_of,
     plain_number,
@@ -89,11 +90,11 @@ class Logger:
     def _admit_new_keys(self, values: dict[str, float]) -> None:
         """Remember the new keys, and remove those that exceed the limit from `values`."""
         for key in [key for key in values if key not in self._keys]:
-            if len(self._keys) < MAX_KEYS:
+            if len(self._keys) < MAX_METRICS:
                 self._keys.add(key)
             else:
                 del values[key]
-                self._ignore(key, f"a job can have at most {MAX_KEYS} metrics")
+                self._ignore(key, f"a job can have at most {MAX_METRICS} metrics")
 
     def _state_goal(self, verb: str, name: object) -> None:
         if not isinstance(name, str) or not name:

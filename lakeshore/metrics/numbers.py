@@ -14,8 +14,10 @@ from typing import Any, NamedTuple, TypeGuard
 MAX_POINTS = 1024
 EXACT_POINTS = 100_000
 """The number of first points of a logged or captured curve that are all stored."""
+MAX_METRICS = 4096
+"""The maximum number of metrics per job. It only stops a job that puts its step into the keys."""
 MAX_KEYS = 64
-"""The maximum number of metrics per job. Additional keys are ignored."""
+"""The maximum number of plots on a page, and of columns for one argument."""
 MAX_GOALS = 16
 """The maximum number of goals that a job can state. Every status repeats them, and must stay small."""
 LONGEST_KEY = 100
@@ -189,7 +191,7 @@ def numbers_in(value: object) -> dict[str, float]:
         number = number_of(item)
         if number is not None:
             numbers[key] = plain_number(number)
-            if len(numbers) == MAX_KEYS:
+            if len(numbers) == MAX_METRICS:
                 break
     return numbers
 
@@ -220,7 +222,7 @@ def add_numbers(
             continue
         metric = metrics.get(key)
         if metric is None:
-            if len(metrics) >= MAX_KEYS:
+            if len(metrics) >= MAX_METRICS:
                 continue
             metric = metrics[key] = Metric(key, axis=axis, limit=limit)
         elif metric.axis and (metric.axis != axis or _is_stuck(axis, place, metric.place)):

@@ -37,7 +37,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import (
     MAX_GOALS,
-    MAX_KEYS,
+    MAX_METRICS,
     MAX_POINTS,
     Group,
     Metric,
@@ -259,7 +259,7 @@ class Reported:
 
     def _curve(self, key: str, axis: str, *, is_new: bool = False) -> Metric | None:
         metric = self.curves.get(key)
-        if metric is None and len(self.curves) >= MAX_KEYS:
+        if metric is None and len(self.curves) >= MAX_METRICS:
             return None
         if metric is None or is_new or metric.axis != axis:
             limit = 2 * OUTLINE_POINTS if self.is_coarse else self.limit

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.errors import WaitTimeout
@@ -18,9 +18,12 @@ from lakeshore.planes.contract import LOG_SUFFIX, Plane
 from lakeshore.queues.stream import Stream
 from lakeshore.worker.display import Formatted, plain
 
+SHOWN_CHARACTERS: Final = 1_000_000
+"""How much of the end of a log is displayed. A browser cannot show a hundred times as much."""
+
 
 class _RichLog(Text):
-    """The text of a log that has rich displays."""
+    """The text of a log that has rich displays, or is too long to be displayed whole."""
 
     parts: list[str | Formatted]
     sanitized: str
@@ -49,13 +52,23 @@ def job_log(plane: Plane, id: str, tail: int | None = None) -> Text:
     if tail is not None:
         parts = list(_lines(parts))[-tail:]
     text = "".join(part if isinstance(part, str) else _text_of(part.data) for part in parts)
-    if all(isinstance(part, str) for part in parts):
+    if len(text) <= SHOWN_CHARACTERS and all(isinstance(part, str) for part in parts):
         return Text(text)
     log = _RichLog(text)
-    log.parts = parts
+    log.parts = _end_of(parts, id)
     row = plane.get(id)
     log.sanitized = why_sanitized(plane, id, None if row is None else row.get("owner"))
     return log
+
+
+def _end_of(parts: list[str | Formatted], id: str) -> list[str | Formatted]:
+    room = SHOWN_CHARACTERS
+    for n, part in reversed(list(enumerate(parts))):
+        room -= len(part) if isinstance(part, str) else 0
+        if room < 0 and isinstance(part, str):
+            note = f"[lakeshore: this is only the end. For the rest: lakeshore logs {id} > FILE]\n"
+            return [note, part[-room:], *parts[n + 1 :]]
+    return parts
 
 
 def _parts(plane: Plane, id: str) -> Iterator[str | Formatted]:

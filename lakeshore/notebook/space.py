@@ -44,18 +44,15 @@ def jobs_to_delete(plane: Plane, ref: str, namespace: Mapping[str, Any], noteboo
 def delete(shell: Any, options: argparse.Namespace, plane: Plane, ids: list[str]) -> Count:
     """Carry out ``%lakeshore delete``."""
     _update_holds(plane)
-    store = capabilities(plane)
     is_many = len(ids) > len(options.refs)
     if is_many and not (options.dry_run or options.yes) and can_ask(shell):
-        count = store.delete(ids, dry_run=True).n_jobs
+        count = space.delete(plane, ids, dry_run=True).n_jobs
         if count and not _agrees(f"Delete {count:,} {plural(count, 'job')}"):
             return Count(0, "no job was deleted")
-    removal = store.delete(ids, dry_run=options.dry_run)
+    removal = space.delete(plane, ids, dry_run=options.dry_run)
     text = space.deleted_text(removal, dry_run=options.dry_run)
     if not removal.n_jobs:
         raise UsageError(text)
-    if not options.dry_run:
-        space.reclaim(plane, ids)
     return Count(removal.n_jobs, text)
 
 

@@ -9,6 +9,7 @@ import itertools
 import math
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -17,6 +18,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -29,7 +31,8 @@ from nbformat.v4 import new_code_cell
 
 from lakeshore import settings, wire
 from lakeshore.base import posix
-from lakeshore.base.text import first_line, size
+from lakeshore.base.text import first_line, size, some
+from lakeshore.context import run
 from lakeshore.errors import DispatchError, JobCancelled
 from lakeshore.metrics.memory import MemoryKills
 from lakeshore.metrics.meter import Meter
@@ -99,11 +102,16 @@ async def run_notebook(notebook: Notebook, parameters: Mapping[str, Any]) -> Doc
         If a cell raises an error or the kernel dies.
     """
     posix.require("running a whole notebook as a job")
-    with tempfile.TemporaryDirectory(prefix="lakeshore-", ignore_cleanup_errors=True) as scratch:
+    with (
+        tempfile.TemporaryDirectory(prefix="lakeshore-", ignore_cleanup_errors=True) as scratch,
+        contextlib.ExitStack() as keeping,
+    ):
         content = nbformat.v4.upgrade(nbformat.from_dict(notebook.content))
         _note_doubts(content, parameters)
         inject(content, parameters, Path(scratch))
-        folder = _folder_of(notebook, content.metadata.pop(MACHINE_KEY, None), Path(scratch))
+        folder = keeping.enter_context(
+            _folder_of(notebook, content.metadata.pop(MACHINE_KEY, None), Path(scratch))
+        )
         kernel = Kernel(find_kernel(content, _note), Path(scratch))
         client = _Client(content, km=kernel)
         environment = settings.without_token()
@@ -142,28 +150,44 @@ def _note_doubts(content: Any, parameters: Mapping[str, Any]) -> None:
         _note(doubt)
 
 
-def _folder_of(notebook: Notebook, machine: str | None, scratch: Path) -> Path:
-    """Return the working directory: the notebook's own, or on another host a copy of the files it sent."""
+def _folder_of(notebook: Notebook, machine: str | None, scratch: Path) -> AbstractContextManager[Path]:
+    """Provide the working directory: the notebook's own, or on another host a copy of the files it sent."""
     if standby.is_in_use():
-        return Path.cwd()
+        return contextlib.nullcontext(Path.cwd())
     own = Path(notebook.folder).absolute()
     # Without files the plane is local, so this is the same machine even if its host name has changed.
     is_here = notebook.files is None or has_files_of(machine) or notebook.host == socket.gethostname()
     if is_here and os.path.isdir(own):  # noqa: PTH112 - it raises no error in a private home
-        return own
+        return contextlib.nullcontext(own)
     if notebook.files is None:
         raise FileNotFoundError(
             f"the notebook {notebook.__name__} was submitted from the directory {notebook.folder!r}, which "
             "was not found on the worker's machine. If the directory was moved or renamed, submit the "
             "notebook again from its new location."
         )
-    _note(f"{notebook.__name__} runs in a temporary directory; files that it writes there will be deleted")
-    folder = scratch / "files"
+    return _copy_of(notebook.files, scratch / "files")
+
+
+@contextlib.contextmanager
+def _copy_of(files: Mapping[str, bytes], folder: Path) -> Iterator[Path]:
+    """Yield a directory with the files. Those that the block writes there become keys of the job."""
     folder.mkdir()
-    for name, data in notebook.files.items():
+    for name, data in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_bytes(data)
-    return folder
+    try:
+        yield folder
+    finally:
+        written = []
+        for path in sorted(folder.rglob("*")):
+            name = path.relative_to(folder).as_posix()
+            if path.is_file() and "__pycache__" not in path.parts:
+                sent = files.get(name)
+                if sent is None or path.stat().st_size != len(sent) or path.read_bytes() != sent:
+                    shutil.copyfile(path, run.write(name))
+                    written.append(name)
+        if written:
+            _note(f"the job wrote {some(written)}. To download: lakeshore fetch {run.invocation_id} NAME")
 
 
 class _Client(NotebookClient):  # type: ignore[misc]

@@ -14,7 +14,9 @@ from typing import Final
 from lakeshore.base.text import duration, plural, size, some
 from lakeshore.errors import DispatchError, LakeshoreError, NotSupported, PlaneUnavailable
 from lakeshore.inventory import current_inventory
+from lakeshore.operations.disk_use import parts_of
 from lakeshore.operations.mismatch import described_workers, mismatch
+from lakeshore.operations.space import space_of
 from lakeshore.operations.status import limits_of
 from lakeshore.operations.takers import Takers, advice_for_member
 from lakeshore.operations.why import Render, Suggestion, absence_of, why
@@ -80,6 +82,7 @@ def examine(
     yield from _served_content(own)
     yield from _served_files(plane)
     yield from _cache(own)
+    yield from _space(plane)
     if not plane.trusted:
         yield _trust(own)
     yield from queue_checks(plane, queues, render)
@@ -127,6 +130,15 @@ def _served_files(plane: Plane) -> list[Finding]:
         ]
     except DispatchError as error:
         return [Finding("files", "fault", str(error), "check the server's --storage, and its log")]
+
+
+def _space(plane: Plane) -> Iterator[Finding]:
+    space = None
+    with contextlib.suppress(DispatchError):  # other checks report the failure
+        space = space_of(plane, 0)
+    for part in parts_of(space, "lakeshore"):
+        data, amount, command = part.cells().values()
+        yield Finding("space", "ok", f"{amount} of {data}; to free it: {command}")
 
 
 def _cache(plane: BasePlane) -> Iterator[Finding]:

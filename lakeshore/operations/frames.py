@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from msgpack import ExtType
 
@@ -13,12 +13,11 @@ from lakeshore.errors import LakeshoreError, NotSupported, WaitTimeout
 from lakeshore.planes.base import Newest, capabilities, newest_of_each
 from lakeshore.planes.contract import Plane
 from lakeshore.wire.codecs import plain_packb
+from lakeshore.wire.frames import SCALAR_BYTES
 from lakeshore.wire.values import load_small
 
 VALUE, BEGIN = b"\x94\x00", b"\x94\x02"
 """The prefixes of a VALUE frame and of a BEGIN frame, which starts an attempt or a large value."""
-_SCALAR_BYTES: Final = 64
-"""The maximum size of a packed array or tensor that may be a single number."""
 
 
 def newest_of(
@@ -57,7 +56,7 @@ def value_in(data: bytes) -> Any:
     try:
         value = load_small(bytes(data))[2]
         for key, item in value.items() if type(value) is dict else ():
-            if type(item) is ExtType and len(item.data) <= _SCALAR_BYTES:
+            if type(item) is ExtType and len(item.data) <= SCALAR_BYTES:
                 value[key] = wire.unpack(plain_packb(item))
     except Exception:  # noqa: BLE001 - damaged bytes, written by another program
         return None

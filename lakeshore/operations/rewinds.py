@@ -15,6 +15,8 @@ from typing import Any, Final, NamedTuple
 from lakeshore.base.text import shared_length
 
 _KEY: Final = "rewind"
+_MOST_CHARACTERS: Final = 16 * 1024 * 1024
+"""A reader may follow a job for weeks, so it remembers only about this much of the latest output."""
 
 
 def rewind_item(seq: int) -> dict[str, Any]:
@@ -66,6 +68,7 @@ class Repeats:
 
     def __init__(self) -> None:
         self._shown: list[_Shown] = []
+        self._n_characters = 0
         self._texts: dict[str, _RepeatedText] = {}
         self._displays: deque[int] = deque()
 
@@ -81,6 +84,10 @@ class Repeats:
         if type(stream) is not str or type(text) is not str:
             return item
         self._shown.append(_Shown(seq, stream, text))
+        self._n_characters += len(text)
+        if self._n_characters > _MOST_CHARACTERS:
+            del self._shown[: len(self._shown) // 2]
+            self._n_characters //= 2
         if stream not in self._texts:
             return item
         new = self._texts[stream].new_part(text)

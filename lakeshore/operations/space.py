@@ -5,13 +5,12 @@ from __future__ import annotations
 import contextlib
 import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from lakeshore.base import hooks
-from lakeshore.base.install import install_command
 from lakeshore.base.text import one_line, plural, size, some
-from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable, UnknownInvocation
+from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.job_files import kept
 from lakeshore.operations import records
 from lakeshore.operations.find import rows_of
@@ -73,14 +72,23 @@ def delete_all(plane: Plane, ids: str | Iterable[str], *, dry_run: bool) -> Remo
     if dry_run:
         return removal
     # If a response is lost, the repeated request finds nothing to count.
-    refused = capabilities(plane).delete(wanted).refused
-    reclaim(plane, wanted)
+    refused = delete(plane, wanted, dry_run=False).refused
     for id, reason in refused.items():
         raise DispatchError(f"delete: the other jobs were deleted, but job {id} {reason}")
     return removal
 
 
-def reclaim(plane: Plane, deleted: Collection[str] | None = None) -> None:
+def delete(plane: Plane, ids: list[str], *, dry_run: bool) -> Removal:
+    """Delete those of the jobs that may be deleted, with their files, and reclaim their disk space."""
+    if dry_run:
+        return capabilities(plane).delete(ids, dry_run=True)
+    with hooks.pruning_files(plane):
+        removal = capabilities(plane).delete(ids)
+    _reclaim(plane, ids)
+    return removal
+
+
+def _reclaim(plane: Plane, deleted: Collection[str] | None = None) -> None:
     """Free the space of jobs that have just been deleted, whose ids may be known."""
     capabilities(plane).compact()
     kept.free(store_of(plane), lambda job: plane.get(job) is None, deleted)
@@ -136,11 +144,9 @@ def prune(
     The freed bytes are those of large data, and 0 for an old control plane.
     """
     before = space_of(plane, 0)
-    if before is None and capabilities(plane).remote is not None:
-        _check_none_is_kept(plane)
     deleted = 0
     limit = _FEWEST_PRUNED
-    with hooks.pruning_files(plane), sparing(plane, unfetched_jobs(plane, older_than, states)):
+    with hooks.pruning_files(plane):
         while True:
             began = time.monotonic()
             batch = plane.prune(older_than=older_than, states=states or TERMINAL, limit=limit)
@@ -151,23 +157,10 @@ def prune(
                 break
             is_slow = time.monotonic() - began > _PRUNE_SECONDS
             limit = max(limit // 2, _FEWEST_PRUNED) if is_slow else min(2 * limit, _PRUNE_LIMIT)
-    reclaim(plane)
+    _reclaim(plane)
     if before is None:
         return Removal(deleted, 0, {})
     return Removal(deleted, max(0, before.large_bytes - capabilities(plane).space(0).large_bytes), {})
-
-
-def _check_none_is_kept(plane: Plane) -> None:
-    """Refuse to prune through an old control plane if it would delete a job that is marked to be kept."""
-    try:
-        kept = plane.invocations(tags=[KEEP_TAG], limit=1)
-    except NotSupported:  # it has no tags
-        return
-    if kept:
-        raise NotSupported(
-            f"nothing was pruned, because this control plane is too old to spare the jobs that have the tag "
-            f"{KEEP_TAG}, such as {kept[0]['id']}. Upgrade its server: {install_command(upgrade=True)}"
-        )
 
 
 def unfetched_jobs(plane: Plane, older_than: float, states: Collection[str] | None) -> list[JobRow]:
@@ -189,32 +182,3 @@ def kept_text(rows: list[JobRow], *, command: str = "lakeshore") -> str:
         f"for: {some(jobs)}. Such a job can be pruned once its owner has fetched the files or deleted the "
         f"placeholders. To give up the files, run: {command} tag JOB --remove {UNFETCHED_TAG}"
     )
-
-
-@contextlib.contextmanager
-def sparing(plane: Plane, rows: list[JobRow]) -> Iterator[None]:
-    """Protect jobs during the block if the plane is a server that only knows the tag `KEEP_TAG`."""
-    own = capabilities(plane)
-    ids = [row["id"] for row in rows]
-    if not ids or own.remote is None or _is_spared(plane, ids[0]):
-        yield
-        return
-    tagged = []
-    try:
-        for id in ids:
-            own.tag(id, add=[KEEP_TAG])
-            tagged.append(id)
-        yield
-    finally:
-        for id in tagged:
-            with contextlib.suppress(DispatchError):  # the job then merely stays
-                own.tag(id, remove=[KEEP_TAG])
-
-
-def _is_spared(plane: Plane, id: str) -> bool:
-    try:
-        return not capabilities(plane).delete([id], dry_run=True).n_jobs
-    except PlaneUnavailable:
-        raise
-    except DispatchError:  # a worker's token may prune, but it may neither ask this nor change tags
-        return True

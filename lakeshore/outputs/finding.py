@@ -7,7 +7,7 @@ import logging
 import os
 from pathlib import Path
 
-from lakeshore import settings
+from lakeshore.base import homes
 from lakeshore.base.text import some
 from lakeshore.keys import KeyNotFound
 from lakeshore.outputs import ending
@@ -75,7 +75,7 @@ def _recorded(ledger: Ledger, record: Record, key: str) -> Path:
     if os.access(ledger.folder, os.W_OK):
         view = ledger.fetched_of(job)
     else:
-        view = settings.read().home / "files" / name_of(job)
+        view = homes.private("files") / name_of(job)
     ledger.restore(job, entries, view, may_link=True)
     return view / key
 

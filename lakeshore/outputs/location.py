@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
-from lakeshore.base import posix
+from lakeshore.base import homes, posix
 from lakeshore.outputs.records import read_record
 from lakeshore.shipping.cluster_sharing import STATE, Neighbours, Use, forget_ended
 
@@ -42,9 +42,9 @@ def folder_for(root: Path) -> Path:
 def create(root: Path, folder: Path) -> None:
     """Create the directory for the state of a root, and name that root in LAKESHORE_HOME for `prune`."""
     root.mkdir(parents=True, exist_ok=True)
+    homes.private(_IN_HOME)
     with contextlib.suppress(OSError):  # as above
         if not (_in_home(root) / "root").exists():
-            settings.read().home.mkdir(mode=0o700, parents=True, exist_ok=True)
             _register(root)
     if not (folder / ".gitignore").exists():
         folder.mkdir(parents=True, exist_ok=True)

@@ -23,7 +23,7 @@ from pathlib import Path, PurePosixPath, PureWindowsPath
 from typing import Final, NamedTuple, Self
 
 from lakeshore import settings
-from lakeshore.base import posix
+from lakeshore.base import homes, posix
 from lakeshore.base.file_version import FileVersion
 from lakeshore.outputs.freeing import Freed
 from lakeshore.outputs.location import hashed
@@ -81,7 +81,8 @@ class OwnerFolder:
         """Create the directory, and keep `free` away from it during the block."""
         import fcntl
 
-        for folder in self.path.parents[1], self.path, self._jobs:  # the files may be from a private home
+        homes.private(_IN_HOME)  # the files may be from a private home
+        for folder in self.path, self._jobs:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         with (self.path / "lock").open("a+") as lock:
             with contextlib.suppress(OSError):  # without locks, `free` deletes nothing

@@ -240,8 +240,3 @@ def _measured(file: Any) -> tuple[int, str]:
     file.seek(0)
     digest = hashlib.file_digest(file, "sha256")
     return file.tell(), digest.hexdigest()
-
-
-def home_of(home: Path, inv_id: str, full: str) -> Path:
-    """Return the default path of a file that `q.fetch` downloads."""
-    return home / "files" / job_key(inv_id, full)

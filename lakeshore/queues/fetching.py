@@ -10,7 +10,7 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from lakeshore import settings
+from lakeshore.base import homes
 from lakeshore.base.text import some
 from lakeshore.context import current
 from lakeshore.errors import DispatchError, job_not_found
@@ -52,15 +52,13 @@ def fetch(
     remote = capabilities(plane).remote
     if remote is None or (has_list and kept.find(id, full) is not None):
         return _fetch_local(plane, id, key, full, dest)
-    target = files.home_of(settings.read().home, id, full) if dest is None else _target_of(dest, full)
+    target = homes.private("files") / files.job_key(id, full) if dest is None else _target_of(dest, full)
     row = plane.get(id) if has_list and "standby" in cfg else None
     if row is not None and row["state"] == "running" and not _is_published(remote, id, full):
         from lakeshore.queues.live_fetching import fetch_live  # it loads shipping
 
         # The directory of the final versions must not get files that the job removes before its end.
-        place = (
-            target if dest is not None else settings.read().home / "running-files" / files.job_key(id, full)
-        )
+        place = target if dest is not None else homes.private("running-files") / files.job_key(id, full)
         if fetch_live(remote, row, key, place, may_be_in_project=dest is not None):
             return place
     if has_list and _fetch_written(remote, StoredFacts.of(plane, id), prefix, full, target):

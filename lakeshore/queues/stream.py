@@ -167,8 +167,8 @@ class Stream:
 
     def _take(self, seq: int, data: bytes) -> wire.Event | None:
         """Advance the position past a frame, and return the event that the frame completes."""
-        if self._is_log and self._assembler.open and seq > self._last_seq + 1:
-            self._assembler.gap()  # the rest of a large display was deleted when the job resumed
+        if self._is_log and self._assembler.open and data[1] != wire.FrameKind.CHUNK:
+            self._assembler.gap()  # the rest of a large display has been deleted
         event = self._assembler.feed(data)
         begins = event is not None and event.kind == "attempt"
         item = event.value if self._is_log and event is not None and type(event.value) is dict else None

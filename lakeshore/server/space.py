@@ -23,6 +23,7 @@ from lakeshore.operations.space import N_LARGEST
 from lakeshore.outputs import freeing
 from lakeshore.outputs.layout import Ledger
 from lakeshore.planes import protocol
+from lakeshore.planes.base import BasePlane
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.deadline import in_thread
 from lakeshore.planes.file_checks import CHECK_FILES, CHECK_SECONDS, FileCheck
@@ -236,7 +237,7 @@ class SpaceRoutes(Routes):
         """Delete finished jobs by id. Ids that do not exist are ignored."""
         is_dry_run = call.body["dry_run"]
         known = await self._jobs_with_files(call)
-        removal = await self._context.write(call.plane.delete, call.body["ids"], dry_run=is_dry_run)
+        removal = await self._context.write(_delete, call.plane, call.body["ids"], dry_run=is_dry_run)
         ids = known - removal.refused.keys()
 
         def free_files() -> int:
@@ -299,6 +300,11 @@ class SpaceRoutes(Routes):
 def _prune(plane: Plane, **options: Any) -> int:
     with hooks.pruning_files(plane):
         return plane.prune(**options)
+
+
+def _delete(plane: BasePlane, ids: list[str], *, dry_run: bool) -> Removal:
+    with contextlib.nullcontext() if dry_run else hooks.pruning_files(plane):
+        return plane.delete(ids, dry_run=dry_run)
 
 
 def _cached(query: Callable[[], T]) -> QueryCache[T]:

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from lakeshore import settings
+from lakeshore.base import homes
 from lakeshore.shipping.removed import prune_outputs
 from lakeshore.shipping.returned import Local, free_name
 
@@ -93,6 +94,7 @@ class LocalUpdate:
         # What one update has moved stays at least until the next one.
         if folder == self.outputs and not (self.names["output moved"] or self.names["outgrown"]):
             prune_outputs(folder.parent)
+        homes.private("removed")
         kept = folder / name.replace("../", "^/")
         kept.parent.mkdir(parents=True, exist_ok=True)
         shutil.move(self._project / name, free_name(kept) if kept.exists() else kept)

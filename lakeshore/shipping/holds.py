@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from lakeshore import settings
-from lakeshore.base import posix
+from lakeshore.base import homes, posix
 from lakeshore.base.text import some
 from lakeshore.errors import DispatchError, PlaneUnavailable, UnknownInvocation
 from lakeshore.planes.base import capabilities
@@ -206,6 +206,7 @@ def _add_witness(job: Path, file: HostFile) -> None:
     witness = _witness_of(job, file)
     if os.path.lexists(witness):
         return
+    homes.private("returned")
     job.mkdir(parents=True, exist_ok=True)
     try:
         os.link(file.path, witness, follow_symlinks=False)

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import IO, Any, Final, Literal, NamedTuple
 
 from lakeshore import settings
-from lakeshore.base import posix
+from lakeshore.base import homes, posix
 from lakeshore.base.file_version import FileVersion
 from lakeshore.base.text import some
 from lakeshore.errors import TransportError
@@ -113,8 +113,7 @@ class Copies:
             self._marks = self._local
         else:
             self._neighbours = Neighbours(state, allocation)
-            self._local = settings.read().home / "copies"
-            self._local.mkdir(exist_ok=True)
+            self._local = homes.private("copies")
             self._marks = state
         self._use = self._local / f"{new_id()}.use"
         self._state = state

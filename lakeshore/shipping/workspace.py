@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from lakeshore import settings
+from lakeshore.base import homes
 from lakeshore.base.file_names import is_usable_path
 from lakeshore.base.text import some
 from lakeshore.job_files import kept
@@ -483,7 +483,7 @@ def _importing(
 def _unpacked(modules: Mapping[str, SentModule]) -> Path:
     """Return a directory from which other processes import these versions, as if from the modules' places."""
     version = short_id(Manifest(modules=dict(modules)).packed().hex(), _STAND_IN)
-    target = settings.read().home / "modules" / version
+    target = homes.private("modules") / version
     if target.is_dir():
         return target
     target.parent.mkdir(parents=True, exist_ok=True)

@@ -13,9 +13,11 @@ from lakeshore.errors import PackError, UnpackError
 from lakeshore.wire.codecs import plain_packb
 from lakeshore.wire.content import Opener, Split
 from lakeshore.wire.large import cut
-from lakeshore.wire.values import MAX_DEPTH, decode, pack, pack_apart, unpack
+from lakeshore.wire.values import MAX_DEPTH, decode, load_small, pack, pack_apart, unpack
 
 CHUNK_SIZE = 1024 * 1024
+SCALAR_BYTES = 64
+"""The maximum size of a packed array or tensor that may be a single number."""
 
 
 class FrameKind(enum.IntEnum):
@@ -210,6 +212,24 @@ class Event:
     kind: Literal["value", "attempt", "end", "error"]
     value: Any = None
     meta: dict[str, Any] | None = None
+
+
+def only_numbers(data: bytes) -> bytes | None:
+    """Return a frame with those items of a yielded dict that may be numbers, or None for any other frame."""
+    try:
+        kind, seq, value, _ = load_small(data)
+    except Exception:  # noqa: BLE001 - damaged bytes, written by another program
+        return None
+    value = getattr(value, "numbers", value)  # of a pickled or stored value
+    if kind != FrameKind.VALUE or type(value) is not dict:
+        return None
+    numbers = {
+        key: item
+        for key, item in value.items()
+        if type(key) is str
+        and (type(item) in (int, float) or (type(item) is msgpack.ExtType and len(item.data) <= SCALAR_BYTES))
+    }
+    return plain_packb([kind, seq, numbers, None])
 
 
 class Assembler:

@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 from typing import NamedTuple
 
-from lakeshore import settings
+from lakeshore.base import homes
 from lakeshore.planes.paths import has_files_of
 from lakeshore.planes.place import is_this_machine, short_id, working_folder
 from lakeshore.wire.envelope import Envelope
@@ -92,7 +92,7 @@ def folder_to_enter(cfg: JobConfig, owner: str | None = None) -> str | None:
         return None
     if Path(origin.notebook).exists() or not any(Path().glob("*.ipynb")):
         return None
-    substitute = settings.read().home / "displaced" / short_id(origin.folder)
+    substitute = homes.private("displaced") / short_id(origin.folder)
     substitute.mkdir(parents=True, exist_ok=True)
     return str(substitute)
 

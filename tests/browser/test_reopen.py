@@ -333,7 +333,7 @@ def test_a_file_without_ids_and_a_connection_that_breaks(jupyter):
 def test_saved_output_stays_if_the_kernel_has_dropped_it(jupyter):
     path = jupyter.write(
         "large",
-        f"{IMPORTS}for n in range(18):\n"
+        f"{IMPORTS}for n in range(70):\n"
         "    display({'text/plain': f'part {n};', 'text/x-data': 'x' * 4_000_000 * (n != 2)}, raw=True)\n"
         "    if n == 2: input('More?')",
     )
@@ -344,7 +344,7 @@ def test_saved_output_stays_if_the_kernel_has_dropped_it(jupyter):
     answer(jupyter.open(path), "More?", "yes")
     expect(tab.prompts).to_have_text(["[1]:"])
     expect(tab.page.locator(".jp-Stdin")).to_have_count(0)
-    pattern = r"part 0;.*part 1;.*part 2;.*some output is missing here.*part 17;"
+    pattern = r"part 0;.*part 1;.*part 2;.*some output is missing here.*part 69;"
     expect(tab.reload().output(0)).to_contain_text(re.compile(pattern, re.DOTALL))
 
 

@@ -1,4 +1,4 @@
-"""A worse save never replaces a better one, and no kernel is deleted without a warning."""
+"""A worse save never replaces a better one, and only a command deletes a kernel."""
 
 import os
 import re
@@ -9,7 +9,6 @@ import pytest
 from support.waiting import wait_until
 
 from lakeshore.cli import app
-from lakeshore.kernel.host import expiry
 from lakeshore.kernel.options import KernelFolder
 
 OLD = "class Loss: pass\nclass Table: pass"
@@ -82,7 +81,7 @@ def age(days, *paths):
         os.utime(path, (time.time() - days * 86400,) * 2)
 
 
-def test_an_unused_kernel_is_only_deleted_well_after_a_warning(notebook, home):
+def test_an_unused_kernel_stays_until_it_is_removed(notebook, home):
     old = notebook("old.ipynb")
     old.ok("model = 1")
     id = old.record.id
@@ -90,23 +89,14 @@ def test_an_unused_kernel_is_only_deleted_well_after_a_warning(notebook, home):
     assert app.run(["kernel", "stop", id]) == 0
     folder = KernelFolder(home / "kernels" / id)
     wait_until(lambda: not folder.address.exists())
-    nb = notebook()
+    (folder.path / "warned").touch()  # as release 0.6.0 did before it deleted a kernel
+    age(30, folder.path / "warned")
     age(90, folder.path, folder.inbox)
-
-    def survives():
-        age(90, folder.path)
-        expiry.delete_expired(folder.path.parent)
-        return folder.path.exists()
-
-    assert survives()
-    assert id in nb.run("1").text
-    assert f"kernel keep {id}" in nb.run("%lakeshore kernel list").text
-    age(13, folder.path / "warned")
-    assert survives()
-    assert app.run(["kernel", "keep", id]) == 0
-    age(15, folder.path / "warned")
-    assert survives()
-    nb.ok("%lakeshore kernel keep --all", f"%lakeshore kernel keep {id} --undo")
-    assert survives()
-    assert app.run(["kernel", "keep", "--all", "--undo"]) == 0
-    assert not survives()
+    nb = notebook()
+    assert id not in nb.run("1").text
+    assert id in nb.run("%lakeshore kernel list").text
+    assert "is kept" in nb.run(f"%lakeshore kernel keep {id} --undo").text
+    assert app.run(["kernel", "keep", "--all"]) == 0
+    assert folder.generations()
+    assert app.run(["kernel", "remove", id]) == 0
+    assert not folder.path.exists()

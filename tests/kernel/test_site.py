@@ -24,7 +24,7 @@ from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.kernel.client import adding, commands
 from lakeshore.kernel.client.sites import site_of
 from lakeshore.kernel.client.specs import Spec
-from lakeshore.kernel.host import expiry, saves_link
+from lakeshore.kernel.host import saves_link
 from lakeshore.kernel.options import KernelFolder
 from lakeshore.shipping.removed import bytes_in
 
@@ -233,7 +233,7 @@ def test_saves_move_to_scratch_and_a_purge_is_reported(notebook, folder, home, m
 
 
 @pytest.mark.long
-def test_saves_that_are_out_of_reach_stop_the_start_and_expired_ones_are_deleted(tmp_path):
+def test_saves_that_are_out_of_reach_stop_the_start_and_go_with_their_kernel(tmp_path):
     kernel = KernelFolder(tmp_path / "kernels" / "a")
     kernel.create()
     program(kernel.kept(5) / "file")
@@ -247,10 +247,7 @@ def test_saves_that_are_out_of_reach_stop_the_start_and_expired_ones_are_deleted
     scratch.unlink()
     (tmp_path / "unmounted").rename(scratch)
     assert kernel.kept_times() == [5]
-    (kernel.path / "warned").touch()
-    for moment, path in enumerate([kernel.inbox, kernel.path, kernel.path / "warned"]):
-        os.utime(path, (moment, moment))
-    expiry.delete_expired(kernel.path.parent)
+    kernel.delete()
     assert list(scratch.iterdir()) == []
 
 

@@ -8,8 +8,8 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from lakeshore import settings
 from lakeshore.analysis.modules import find_source, is_installed_package
+from lakeshore.base import homes
 from lakeshore.functions.project.bundle import Bundle
 from lakeshore.planes.place import short_id
 from lakeshore.shipping.job_imports import is_sent
@@ -74,7 +74,7 @@ def _below_root(name: str, file: str) -> str:
 
 def _unpacked(bundle: Bundle) -> Path:
     """Return a directory with the files of a bundle."""
-    target = settings.read().home / "modules" / short_id(bundle.content_name)
+    target = homes.private("modules") / short_id(bundle.content_name)
     if target.is_dir():
         return target
     files = bundle.data | {_below_root(name, each.file): each.source for name, each in bundle.modules.items()}

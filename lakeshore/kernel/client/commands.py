@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base import posix
-from lakeshore.base.text import age, first_line, nearest, plural, size, some, timestamp
+from lakeshore.base.text import age, first_line, nearest, plural, size, some
 from lakeshore.errors import DispatchError, PlaneUnavailable
 from lakeshore.kernel.cell_reference import CellReference, are_positions, saved_cells, unique_ids
 from lakeshore.kernel.client import identity, specs, transcript
@@ -23,7 +23,6 @@ from lakeshore.kernel.client.sites import Host, Site, site_of
 from lakeshore.kernel.client.specs import Spec
 from lakeshore.kernel.client.transcript import CellRun, Json
 from lakeshore.kernel.host.life import stay_text
-from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.kernel.saving.head import Save
 from lakeshore.kernel.saving.index import Moment
 from lakeshore.kernel.senders import is_shell
@@ -33,8 +32,11 @@ from lakeshore.states import State
 COLUMNS: Final = ("id", "notebook", "host", "state", "saved", "disk")
 HISTORY_COLUMNS: Final = ("after cell", "code", "saved", "size", "without")
 NO_KERNELS: Final = "no notebook has a kernel yet"
+ALWAYS_KEPT: Final = "every kernel is kept until you run `lakeshore kernel remove`"
 _STOP_SECONDS: Final = 600.0
-_FROM_SURVEY: Final = ("n_cells", "n_unsaved", "saved_at", "missing", "size_bytes", "stays_for", "deleted_at")
+_FROM_SURVEY: Final = ("n_cells", "n_unsaved", "saved_at", "missing", "size_bytes", "stays_for")
+_FORGET_SECONDS: Final = 30 * 86400.0
+"""The age at which a kernel whose directory is gone leaves the list."""
 _APPENDED: Final = "lakeshore_run"
 """The metadata by which a second export into the notebook itself recognizes an appended cell."""
 
@@ -47,8 +49,6 @@ class KernelSummary:
     ----------
     missing, stays_for : dict
         What cannot be saved, and what keeps the idle kernel from ending, with the reasons.
-    deleted_at : float or None
-        The time from which the unused kernel may be deleted, once that is near.
     """
 
     id: str
@@ -62,7 +62,6 @@ class KernelSummary:
     missing: dict[str, str] = field(default_factory=dict)
     size_bytes: int | None = None
     stays_for: dict[str, str] = field(default_factory=dict)
-    deleted_at: float | None = None
 
     def notes(self) -> Iterator[str]:
         """Yield what the user may need to do about the kernel."""
@@ -70,11 +69,6 @@ class KernelSummary:
             yield stay_text(self.id, self.stays_for)
         if self.state == "unreachable":
             yield f"kernel {self.id} cannot be reached. {_forget_advice(self.id)}"
-        if self.deleted_at is not None:
-            yield (
-                f"kernel {self.id} is unused, and may be deleted after {timestamp(self.deleted_at)}. To "
-                f"prevent this, run `lakeshore kernel keep {self.id}`."
-            )
 
     def cells(self) -> dict[str, str]:
         """Return the text of each of the `COLUMNS`."""
@@ -179,7 +173,7 @@ def _summaries_on_host(records: list[KernelRecord]) -> list[KernelSummary]:
     rows = []
     with _site_of(records[0]) as site:
         for record, survey in zip(records, site.surveys(*(each.id for each in records)), strict=True):
-            if not survey.size_bytes and record.seen_at < time.time() - KEPT_SECONDS:
+            if not survey.size_bytes and record.seen_at < time.time() - _FORGET_SECONDS:
                 record.delete()
                 continue
             state = _job_state(site, record)
@@ -215,17 +209,6 @@ def stop(record: KernelRecord) -> str:
     if survey.n_unsaved:
         text += f". The effects of {survey.n_unsaved} {plural(survey.n_unsaved, 'cell')} were not saved"
     return text
-
-
-def keep(record: KernelRecord | None, *, is_for_all: bool, undoes: bool) -> str:
-    """Set whether a kernel, or all on its machine, are deleted when unused. Return a sentence about it."""
-    if record is None and not is_for_all:
-        raise ValueError("expected the id of a kernel, or --all for all kernels on this machine.")
-    record = record or KernelRecord(specs.LOCAL, None)
-    with _site_of(record) as site:
-        site.visit("expire" if undoes else "keep", "." if is_for_all else record.id)
-    subject = f"all kernels on {record.host or 'this machine'}" if is_for_all else f"kernel {record.id}"
-    return f"withdrew the request to keep {subject}" if undoes else f"{subject} will be kept until removed"
 
 
 def remove(target: str, *, force: bool = False) -> str:

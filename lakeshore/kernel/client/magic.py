@@ -45,9 +45,7 @@ def outputs_of(options: argparse.Namespace, own: KernelRecord | None) -> Iterato
     elif action == "stop":
         yield printed(f"lakeshore: {commands.stop(_chosen(options, own))}")
     elif action == "keep":
-        record = commands.find(options.kernel) if options.kernel else own
-        text = commands.keep(record, is_for_all=options.all, undoes=options.undo)
-        yield printed(f"lakeshore: {text}")
+        yield printed(f"lakeshore: {commands.ALWAYS_KEPT}")
     elif action == "export":
         yield printed(
             f"lakeshore: wrote {os.path.relpath(commands.export(_chosen(options, own), options.to))}"

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore.base import posix
-from lakeshore.kernel.options import KEPT_SECONDS
 from lakeshore.shipping.chunks import size_in
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.host_copies import paths_of_jobs
@@ -21,6 +20,8 @@ from lakeshore.shipping.kernel_guard import INDEX, Index, is_within
 from lakeshore.shipping.placed_files import adopt_written
 from lakeshore.worker.os_process import NOTEBOOK_FOLDERS
 
+KEPT_SECONDS: Final = 30 * 86400.0
+"""How long an unused copy of a file that was sent stays. It is sent again when it is needed."""
 _LOCK: Final = "kernel-copies.lock"
 _STAMP: Final = "kernel-copies.pruned"
 _PAUSE_SECONDS: Final = 86400.0

@@ -113,7 +113,7 @@ class Attachment:
                 self._catch_up(writer)
 
     def _may_send(self, writer: asyncio.StreamWriter) -> bool:
-        return self._recalling is None and writer.transport.get_write_buffer_size() < 4 * LIMIT_BYTES
+        return self._recalling is None and writer.transport.get_write_buffer_size() < 2 * LIMIT_BYTES
 
     def _catch_up(self, writer: asyncio.StreamWriter) -> None:
         if self._sent < self._journal.cursor and self._may_send(writer):

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from lakeshore.base import posix
 from lakeshore.context import run
-from lakeshore.kernel.host import expiry, saves_link
+from lakeshore.kernel.host import saves_link
 from lakeshore.kernel.host.address import BEAT_SECONDS
 from lakeshore.kernel.host.kernel_process import Variables
 from lakeshore.kernel.host.ledger import CellLedger
@@ -52,7 +52,7 @@ def keep_kernel(**fields: Any) -> None:
                     tidy_at = time.monotonic() + _TOUCH_SECONDS
                     # The worker gives up on a job without progress. Here the keeper does, cell by cell.
                     run.checkpoint(time.time())
-                    _tidy(folder, Path(private))
+                    _touch(folder, Path(private))
                 elif variables.is_new:
                     variables.hand_back()
                 if time.monotonic() >= beat_at:
@@ -88,9 +88,8 @@ def _beat(folder: KernelFolder) -> None:
         saves_link.renew(folder)
 
 
-def _tidy(folder: KernelFolder, private: Path) -> None:
-    """Delete the kernels that have long been unused, and keep the same from happening to our own files."""
+def _touch(folder: KernelFolder, private: Path) -> None:
+    """Keep the programs that clean /tmp and scratch disks from deleting the files of a running kernel."""
     with contextlib.suppress(OSError):
         for path in (folder.path, private, *private.rglob("*"), *stores_folder().rglob("*")):
             os.utime(path)
-        expiry.delete_expired(folder.path.parent)

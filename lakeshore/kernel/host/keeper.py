@@ -17,7 +17,7 @@ from typing import Any, Final, NoReturn
 
 from lakeshore.base.text import duration
 from lakeshore.errors import DispatchError
-from lakeshore.kernel.host import address, expiry, recovery
+from lakeshore.kernel.host import address, recovery
 from lakeshore.kernel.host.address import Address
 from lakeshore.kernel.host.attachment import Attachment
 from lakeshore.kernel.host.journal import Journal
@@ -86,7 +86,6 @@ class Keeper:
         self._address: Address | None = None
         self._is_discarded = False
         self._is_deposed = False
-        self._has_had_cell = False
 
     async def run(self, warnings: Sequence[str]) -> bool:
         """Serve the kernel, and show `warnings`. Return whether it has cells left for another attempt."""
@@ -362,10 +361,6 @@ class Keeper:
         if self._facts.stays_for:
             self._traffic.warn(stay_text(self._options.id, self._facts.stays_for))
             self._facts.stays_for = {}
-        is_first = self._options.notebook is not None and not self._has_had_cell
-        self._has_had_cell = True
-        if is_first and (text := expiry.warning(self._folder.path.parent)):
-            self._traffic.warn(text)
 
     def _obey(self, order: str, number: int) -> None:
         facts = self._facts

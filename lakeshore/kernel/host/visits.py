@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from lakeshore.kernel.host import address, expiry, recovery
+from lakeshore.kernel.host import address, recovery
 from lakeshore.kernel.host.address import Address, runs_elsewhere
 from lakeshore.kernel.host.journal import Journal
 from lakeshore.kernel.host.ledger import CellLedger
@@ -37,7 +37,7 @@ class Survey(NamedTuple):
     generation: int
     kept_times: Sequence[int] = ()
     stays_for: Mapping[str, str] = {}
-    deleted_at: float | None = None
+    unused: float | None = None  # hosts of other releases send the fields by position
     saved_bytes: int | None = None
     is_running: bool = False
 
@@ -61,7 +61,6 @@ def _survey(folder: KernelFolder) -> Survey:
         generation=ledger.facts.generation,
         kept_times=folder.kept_times(),
         stays_for=ledger.facts.stays_for,
-        deleted_at=expiry.deleted_at(folder),
         saved_bytes=saved_bytes,
         is_running=_has_keeper(folder),
     )
@@ -113,8 +112,6 @@ VISITS: Final[dict[str, Callable[[KernelFolder], Any]]] = {
     "pythons": _pythons,
     "stop": _stop,
     "remove": _remove,
-    "keep": lambda folder: expiry.set_kept(folder.path, is_kept=True),
-    "expire": lambda folder: expiry.set_kept(folder.path, is_kept=False),
 }
 
 

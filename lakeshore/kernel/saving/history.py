@@ -31,11 +31,6 @@ HARMLESS_BYTES: Final = 1 << 20
 """The save before the newest stays even if space is short, as long as it takes no more than this."""
 _CROWDED_SECONDS: Final = 600.0
 """How long space counts as short after a write has failed. A quota cannot be measured."""
-_LATEST: Final = 2
-"""The number of kept saves beside the oldest one, which was made before anything was lost.
-
-Each version of Python has its own, so that working with one never deletes the variables of another.
-"""
 
 
 class State(NamedTuple):
@@ -152,8 +147,6 @@ def keep_copy(saves: Path, saved_at: float) -> None:
     folder = KernelFolder(saves.parent)
     if int(saved_at) not in folder.kept_times():
         copy(saves, folder.kept(int(saved_at)))
-    for kept_at in _times_of(folder, newest_python(saves))[1:-_LATEST]:
-        shutil.rmtree(folder.kept(kept_at), ignore_errors=True)
 
 
 def _times_of(folder: KernelFolder, python: str | None) -> list[int]:

@@ -80,7 +80,6 @@ class Store:
         self._uncommitted_bytes = 0
         self._pinned: set[str] = set()  # the content of the save in progress, which no head names yet
         self._pinning = Lock()
-        self._has_committed = False
         self._was_short_of_space = False
         # The names of pieces by `_key_of`: those since the last complete save, and then those of that save.
         self._names: ChainMap[object, str] = ChainMap()
@@ -162,10 +161,6 @@ class Store:
     def _commit(self, save: Save, index_name: str, suffix: str) -> None:
         path = write_head(self.folder, save, index_name, suffix)
         self._prune(checkpoints=[path])
-        if not self._has_committed:  # only the present variables have a history
-            self._has_committed = True
-            for other in set(self.folder.parent.glob("*-[0-9]*")) - {self.folder}:
-                forget(other)
 
     def make_room(self, error: BaseException) -> None:
         """If an error says that the disk is full, delete all but the newest save."""
@@ -207,8 +202,10 @@ class Store:
         self.make_way_for_cell()
 
     def _prune_stopped_kernels(self) -> None:
+        """Delete the histories that no process writes to, including that from before a restart."""
         for saves in KernelFolder(self.folder.parent).saves_on_machine():
-            if saves != self.folder and not KernelFolder(saves.parent).address.exists():
+            is_stopped = saves.parent == self.folder.parent or not KernelFolder(saves.parent).address.exists()
+            if saves != self.folder and is_stopped:
                 forget(saves)
 
     def _prune(

@@ -122,7 +122,7 @@ class JournalPlane(CorePlane):
         most : int
             The maximum number of frames per journal, at least 2. Half of them are the newest frames, and the
             others are evenly spaced among the earlier ones, starting with the first. Frames larger than
-            `FRAME_BYTES` are omitted.
+            `FRAME_BYTES` are omitted, except that the latest such dicts are reduced to their numbers.
 
         Raises
         ------

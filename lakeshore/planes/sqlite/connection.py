@@ -76,6 +76,7 @@ class Connection(Transaction):
         self.raw.config(apsw.SQLITE_DBCONFIG_ENABLE_QPSG, 1)
         self.raw.pragma("synchronous", synchronous)
         sync_fully(self.raw)
+        self.raw.pragma("secure_delete", "on")  # otherwise a deleted job can be read from the free pages
         self.wal = Wal()
         self.raw.set_wal_hook(self.wal)
         self.raw.pragma("journal_size_limit", WAL_LIMIT_BYTES)
@@ -216,6 +217,15 @@ class Connection(Transaction):
         self.wal.pages = pages
         self.wal.checkpoint_at = pages + CHECKPOINT_PAGES // 4  # do not retry at every commit
         return False
+
+    @contextlib.contextmanager
+    def without_erasing(self) -> Iterator[None]:
+        """Do not overwrite the pages that the block frees, which takes as much space in the WAL."""
+        self.raw.pragma("secure_delete", "fast")
+        try:
+            yield
+        finally:
+            self.raw.pragma("secure_delete", "on")
 
     @contextlib.contextmanager
     def impatient(self) -> Iterator[None]:

@@ -93,6 +93,18 @@ def _remove_own(folder: Path, pid: int) -> None:
         shutil.rmtree(folder, ignore_errors=True)
 
 
+_OPEN_BEFORE = (
+    "lakeshore-outputs",
+    "job-files",
+    "files",
+    "running-files",
+    "removed",
+    "modules",
+    "displaced",
+)
+"""The directories of LAKESHORE_HOME that earlier releases may have created with the mode of the umask."""
+
+
 def make_home(home: Path) -> None:
     """Create LAKESHORE_HOME with mode 0700, regardless of the umask, unless it exists.
 
@@ -107,6 +119,9 @@ def make_home(home: Path) -> None:
         if not home.is_dir():
             home.mkdir(mode=0o700, parents=True, exist_ok=True)
             home.chmod(0o700)
+        for name in _OPEN_BEFORE:
+            with contextlib.suppress(OSError):  # there is none
+                (home / name).chmod(0o700)
         if str(home) == _local_home() and not posix.is_mine(home.lstat()):  # any user can create it first
             raise PermissionError("it belongs to another user")
     except OSError as error:

@@ -330,7 +330,8 @@ class Dispatch(Store, HostedPlane):
                     except PlaneUnavailable as error:
                         if not self._make_room(tx, error):
                             raise
-                        result = self._transact(tx, work)
+                        with tx.without_erasing():  # a full disk must not keep jobs from being deleted
+                            result = self._transact(tx, work)
                     topics = tx.topics
                     lock.released_at = time.monotonic()
                 finally:

@@ -12,9 +12,12 @@ from lakeshore.planes.contract import check_id, invocation_of
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Row
 from lakeshore.states import TERMINAL
+from lakeshore.wire.frames import CHUNK_SIZE, only_numbers
 
 _JOURNALS_AT_ONCE: Final = 100
 """The number of journals per query for frames, so that a result does not exceed `ANSWER_BYTES` by much."""
+_LARGE_VALUES: Final = 64
+"""The number of large values per journal whose numbers are read. A sweep relies on getting that many."""
 
 
 class ChangeStore(StoreBase):
@@ -44,7 +47,23 @@ class ChangeStore(StoreBase):
             for frame in self._frames_in(runs):
                 found.journals.setdefault(names[frame.jid], []).append((frame.seq, bytes(frame.body)))
                 size += len(frame.body)
+            for jid, since, last in some:
+                if invocation_of(names[jid]) == names[jid]:
+                    self._add_large_values(found, names[jid], jid, _runs(since, last, most))
         return found
+
+    def _add_large_values(
+        self, found: Newest, journal: str, jid: int | None, runs: Iterator[tuple[int, int]]
+    ) -> None:
+        """Add the numbers of the latest values that the sample has omitted because of their size."""
+        frames = dict(found.journals.get(journal, ()))
+        omitted = [seq for first, last in runs for seq in range(first, last + 1) if seq not in frames]
+        if not omitted:
+            return
+        for frame in self._frames_in([(jid, seq, seq) for seq in omitted[-_LARGE_VALUES:]], 2 * CHUNK_SIZE):
+            if (small := only_numbers(bytes(frame.body))) is not None:
+                frames[frame.seq] = small
+                found.journals[journal] = sorted(frames.items())
 
     def marks(self, ids: Sequence[str]) -> dict[str, int]:
         """Return a version for each job, or 0 if the job does not exist.
@@ -72,9 +91,9 @@ class ChangeStore(StoreBase):
         found = {row.ordinal: row for row in rows}
         return [span(since, found[n], in_attempt=in_attempt) for n, (_, since) in enumerate(cursors)]
 
-    def _frames_in(self, runs: list[tuple[int | None, int, int]]) -> list[Row]:
+    def _frames_in(self, runs: list[tuple[int | None, int, int]], largest: int = FRAME_BYTES) -> list[Row]:
         """Return the small frames in the given ranges, each a journal number, a first and a last seq."""
-        params = {"runs": json.dumps(runs), "largest": FRAME_BYTES}
+        params = {"runs": json.dumps(runs), "largest": largest}
         return self._read(lambda tx: tx.rows("frames_in", params))
 
     def _small_envelope(self, inv_id: str) -> bytes | None:

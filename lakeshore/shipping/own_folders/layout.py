@@ -23,7 +23,7 @@ import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from lakeshore import settings
 from lakeshore.base import copying, posix
@@ -32,8 +32,6 @@ from lakeshore.planes.place import short_id
 from lakeshore.shipping.cluster_sharing import STATE
 from lakeshore.shipping.returned import LINK_PREFIX
 from lakeshore.tracking.accesses import OWN_TREE
-
-KEPT_DAYS: Final = 30
 
 
 class Change(NamedTuple):
@@ -197,15 +195,9 @@ def discard(folder: Path) -> None:
 
 
 def _folders_in(home: Path) -> list[Path]:
-    return [folder for kind in ("jobs", "baselines") for folder in home.glob(f"sweeps/*/{kind}/*")]
-
-
-def discard_old(home: Path) -> None:
-    """Delete the jobs and baselines that have not been used for `KEPT_DAYS`."""
-    for folder in _folders_in(home):
-        with contextlib.suppress(OSError):  # another process is doing the same
-            if time.time() - folder.stat().st_mtime > KEPT_DAYS * 86400:
-                discard(folder)
+    """Return the directories that are named after a job or a sweep, including the backups of snapshots."""
+    patterns = ("sweeps/*/jobs/*", "sweeps/*/baselines/*", "backups/*")
+    return [folder for pattern in patterns for folder in home.glob(pattern)]
 
 
 @contextlib.contextmanager

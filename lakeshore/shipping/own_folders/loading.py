@@ -17,7 +17,7 @@ from lakeshore.outputs.finding import gone
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.host_files import OwnFiles
 from lakeshore.shipping.own_folders.baseline import Baseline
-from lakeshore.shipping.own_folders.layout import KEPT_DAYS, Area, Change, JobFolder, Placed, discard
+from lakeshore.shipping.own_folders.layout import Area, Change, JobFolder, Placed, discard
 from lakeshore.shipping.own_folders.publishing import is_vacant, publish
 from lakeshore.shipping.own_folders.tree import Tree, conflict_note
 from lakeshore.shipping.returned import ABSENT, noting_problem, state_of
@@ -29,8 +29,9 @@ def own_files(stored: StoredFacts, *, load: bool) -> OwnFiles:
     """Compare the project with the files of a finished job of this machine, after loading them if asked."""
     job = Area(Path(stored.area or "")).job(stored.id)
     if job is None:
-        why = f"they are kept for {KEPT_DAYS} days after their last use"
-        return OwnFiles(notes=[f"the job's own files are no longer available, because {why}"], is_gone=True)
+        return OwnFiles(
+            notes=["the job's own files are no longer available, because they were deleted"], is_gone=True
+        )
     if load or job.record.state == "running":
         _wind_up(job, stored.plane)
     read = {job.project / path for path, use in stored.uses.items() if use.kind == "read"}

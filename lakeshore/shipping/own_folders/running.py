@@ -29,7 +29,7 @@ from lakeshore.shipping.own_folders import baseline, intentions
 from lakeshore.shipping.own_folders.appends import RESULTS, Use
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry, is_private, is_users_name
 from lakeshore.shipping.own_folders.intentions import callers, if_found, with_functions
-from lakeshore.shipping.own_folders.layout import Area, JobFolder, Record, discard, discard_old
+from lakeshore.shipping.own_folders.layout import Area, JobFolder, Record, discard
 from lakeshore.shipping.own_folders.paths import SWEEP_PATCHES, own_move
 from lakeshore.shipping.own_folders.publishing import is_vacant, publish, publish_live
 from lakeshore.shipping.own_folders.tree import Tree
@@ -179,8 +179,6 @@ def tree_for(swept: SweptJob, home: Path, sent: Iterable[str] = ()) -> Tree:
     sweep = swept.id if members is None else members.first
     with accesses.unobserved(), _explained(f"create its own version of {project}"):
         area = Area.of(project, home)
-        if swept.id == sweep:
-            discard_old(home)
         taken = baseline.take(area, sweep, project, ids)
         job = area.job(swept.id) or JobFolder(area, swept.id, Record(str(project), sweep, ids))
         if job.record.state == "new":

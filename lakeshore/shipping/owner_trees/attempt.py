@@ -7,7 +7,6 @@ import copy
 import fcntl
 import os
 import re
-import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, Final, NamedTuple, cast
@@ -24,7 +23,7 @@ from lakeshore.shipping.moved_paths import Move
 from lakeshore.shipping.own_folders import publishing
 from lakeshore.shipping.own_folders.appends import RESULTS, Appends, Use
 from lakeshore.shipping.own_folders.baseline import Baseline, Entry, created_by, leave_out
-from lakeshore.shipping.own_folders.layout import KEPT_DAYS, Area, Change, Record, discard
+from lakeshore.shipping.own_folders.layout import Area, Change, Record, discard
 from lakeshore.shipping.own_folders.paths import own_move, own_path, project_path
 from lakeshore.shipping.own_folders.publishing import is_vacant
 from lakeshore.shipping.own_folders.running import SweptJob, undone_in
@@ -138,8 +137,6 @@ class Attempt:
         return tree
 
     def _placed(self, earlier: PlacedJob | None, remembered: str | None) -> PlacedJob:
-        if not has_one(self.area):  # which is rare enough
-            self._discard_old()
         last = None if remembered is None else self.area.places / Path(remembered).name
         place = choose_place(self.area, self._owners.projects, last if earlier is None else earlier.place)
         if earlier is None or earlier.record.state in ("new", "succeeded"):
@@ -168,14 +165,6 @@ class Attempt:
         # It stays empty, since a resumed job takes any open file with new data for its earlier attempt's.
         self._claim = (self.area.running / self._name).open("w")
         fcntl.flock(self._claim, fcntl.LOCK_SH)
-
-    def _discard_old(self) -> None:
-        running = filter(None, (PlacedJob.read(self.area, file.name) for file in self.area.running.iterdir()))
-        in_use = {path for job in running for path in (job.path, job.baseline)}
-        oldest = time.time() - KEPT_DAYS * 86400
-        for folder in {*self.area.jobs.glob("*"), *self.area.path.glob("baselines/*")} - in_use:
-            if folder.stat().st_mtime < oldest:
-                discard(folder)
 
     def leave(self, tree: OwnerTree, *, has_succeeded: bool) -> Ending:
         """End this process's use of the tree. While other ranks are being stopped, it stays as it is."""
@@ -312,11 +301,6 @@ def choose_place(area: TreeArea, projects: Path, earlier: Path | None) -> Path:
         if own.is_symlink() or not own.exists():
             return place
     return area.places / short_id(new_id())
-
-
-def has_one(area: TreeArea) -> bool:
-    """Return whether this process has a place for its next job."""
-    return area.path in _of_process
 
 
 def reuse_place(area: TreeArea, place: Path) -> None:

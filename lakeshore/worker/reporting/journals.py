@@ -46,8 +46,9 @@ from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints, positions, remembered
 from lakeshore.worker.reporting.gathering import Gathering
+from lakeshore.worker.reporting.log_budget import Cut, LogBudget
 from lakeshore.worker.reporting.log_buffer import LogBuffer, note_item
-from lakeshore.worker.reporting.positions import Position
+from lakeshore.worker.reporting.positions import LogState, Position
 from lakeshore.worker.reporting.remembered import BEGINNING
 
 if TYPE_CHECKING:
@@ -214,6 +215,10 @@ class Journals:
         shield = nullcontext if self._cancel is None else self._cancel.shield_while_open
         return JobContent(self._plane, self._job, self._give_up_reason, shield, self._report_wait)
 
+    @cached_property
+    def _budget(self) -> LogBudget:
+        return LogBudget()
+
     def _report_wait(self, text: str | None) -> None:
         """Tell the user that the job waits for disk space or, for None, that it no longer does."""
         self._reports.wait(text)
@@ -341,9 +346,9 @@ class Journals:
         tag = secrets.randbits(63)
         with self._order:
             output = self._output or LogBuffer()
-            self._commit_output(output, time.monotonic(), last=False)
-            with self._lock:
-                buffer = output.state()
+            self._commit_output(output, time.monotonic())
+            blocks, dropped = [list(block) for block in self._budget.blocks], self._budget.dropped_bytes
+            buffer = LogState(clears_next=output.clears_next, dropped=dropped, blocks=blocks)
             mark = recorder.mark(tag)
             if mark is not None:
                 self._report(mark=mark)
@@ -452,13 +457,15 @@ class Journals:
         if position is None:
             return
         output = LogBuffer(exact=self._exact)
-        output.restore(position["buffer"])
+        output.clears_next = position["buffer"]["clears_next"]
         recorder = Recorder(earlier_seconds=position["seconds"])
         self._restore_curves(recorder, position["tag"])
         recorder.restore_state(position["recorder"])
         with self._order:
             self._withdraw_log(position["seq"])
             self._output = output
+            self._budget.blocks = position["buffer"].get("blocks", [])
+            self._budget.dropped_bytes = position["buffer"]["dropped"]
             self._recorder = recorder
             self._resumable = None
         self._flusher.at(self, time.monotonic())
@@ -474,19 +481,20 @@ class Journals:
         """Withdraw and delete the log's frames after a seq. See `lakeshore.operations.rewinds`."""
         if not self._job.log:
             return
-        claimed = self._job.claimed
-        seq = self._commit(wire.value_frames(rewind_item(last_kept)), claimed.id + LOG_SUFFIX)
+        seq = self._commit(wire.value_frames(rewind_item(last_kept)), self._job.claimed.id + LOG_SUFFIX)
         self._last_logged = seq
-        cut_log = partial(
-            capabilities(self._plane).cut_log,
-            claimed.id,
-            self._job.worker_id,
-            after=last_kept,
-            before=seq,
-            fence=claimed.fence,
-        )
-        with suppress(NotSupported):  # readers then skip the frames themselves
-            self._retrying(cut_log, f"rewinding the log of job {claimed.id}")
+        self._budget = LogBudget()
+        self._cut_log(Cut(last_kept + 1, seq - 1))
+
+    def _cut_log(self, part: Cut) -> None:
+        id, worker_id, fence = self._job.claimed.id, self._job.worker_id, self._job.claimed.fence
+        what = f"shortening the log of job {id}"
+        delete = partial(capabilities(self._plane).cut_log, id, worker_id, fence=fence)
+        with suppress(NotSupported):  # readers then skip withdrawn and replaced frames themselves
+            self._retrying(partial(delete, after=part.first - 1, before=part.last + 1), what)
+            for frame in () if part.mark is None else wire.value_frames(part.mark):
+                append = partial(self._plane.journal_append, worker_id=worker_id, fence=fence)
+                self._retrying(partial(append, id + LOG_SUFFIX, part.last, frame), what)
 
     def remember(self, value: Any) -> None:
         """Commit a small value for later attempts."""
@@ -811,7 +819,7 @@ class Journals:
             if self._resumable is not None and not last:
                 output = None
             if output is not None and (last or (output.waits and now >= output.next_at)):
-                self._commit_output(output, now, last=last)
+                self._commit_output(output, now)
             if self._is_watched and self._can_measure:
                 self._measure(last=last)
             recorder = self._recorder
@@ -823,23 +831,31 @@ class Journals:
         if output is not None and output.waits:
             self._flusher.at(self, output.next_at)
 
-    def _commit_output(self, output: LogBuffer, now: float, *, last: bool) -> None:
+    def _commit_output(self, output: LogBuffer, now: float) -> None:
         """Commit the items that the buffer releases. The caller must hold `_order`."""
         with self._lock:
-            items = output.take(now, last=last)
+            items = output.take(now)
         if not items:
             return
         if self._pending and not self.holds_back:  # a reader of this output also finds the earlier values
             with suppress(DispatchError):  # `_error` keeps it
                 self._commit_values()
-        frames = [frame for item in items for frame in wire.value_frames(item)]
+        packed = [wire.value_frames(item) for item in items]
         try:
-            self._last_logged = self._append(frames, LOG_SUFFIX)
+            self._last_logged = self._append(list(chain.from_iterable(packed)), LOG_SUFFIX)
         except ClaimLost:
             if not self._exact:
                 raise
             # The log of a cancelled job is closed, but the notebook should still show the cell's last output.
             self._append(wire.value_frames({"output": items}), VARIABLES_SUFFIX)
+            return
+        seq = self._last_logged + 1 - sum(map(len, packed))
+        for item, frames in zip(items, packed, strict=True):
+            self._budget.add(item, seq, frames)
+            seq += len(frames)
+        with suppress(ClaimLost):  # the heartbeat stops the job
+            for each in self._budget.cuts():
+                self._cut_log(each)
 
     def flush_output(self) -> None:
         """Commit the buffered output."""

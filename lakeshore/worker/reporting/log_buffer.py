@@ -1,11 +1,11 @@
-"""The output of a running job that has yet to be written to its log, and the limits of that log."""
+"""The output of a running job that has yet to be written to its log."""
 
 from __future__ import annotations
 
+import re
 from collections import deque
-from itertools import groupby
-from operator import itemgetter
-from typing import Any, Final, TypedDict
+from collections.abc import Iterator
+from typing import Any, Final
 
 from lakeshore.worker.display import size_of
 
@@ -18,151 +18,88 @@ The longest is that at which ipykernel sends the output of a plain cell.
 """
 _PAUSE: Final = 0.05
 """If a commit comes this many seconds later than it could have, the output has paused."""
-LOG_LIMIT: Final = 4 * 1024 * 1024
-"""The maximum bytes of output that are written to a job's log while the job runs."""
-LOG_TAIL: Final = 1024 * 1024
-"""Beyond `LOG_LIMIT`, this many bytes of the latest output are written when the job finishes."""
-DISPLAYS_LIMIT: Final = 64 * 1024 * 1024
-"""The maximum bytes of displays in one job's log."""
-_ITEM_BYTES: Final = 100
-"""What a display counts at least, so that the limit also bounds their number."""
+BUFFER_BYTES: Final = 512 * 1024 * 1024
+"""The memory for output that waits for the plane, as in an outage. Beyond it, the oldest output goes."""
+_WRITE_BYTES: Final = 100
+"""The memory that a write takes besides its content."""
+_PIECE_CHARACTERS: Final = 250_000
+"""A text of this length fits into one frame, which is all that the web page reads."""
+_VERBATIM_CHARACTERS: Final = 4096
+_OVERWRITTEN: Final = re.compile(r"\r[^\r\n]*+(?<!\x1b\[A)(?=\r[^\r\n])")
+"""A state of a line that the next one replaces. It is left out of texts above `_VERBATIM_CHARACTERS`."""
 
-
-class BufferState(TypedDict):
-    """The attributes of a `LogBuffer` that a later attempt needs to continue the log."""
-
-    text_bytes: int
-    display_bytes: int
-    clears_next: bool
-    last_updates: list[dict[str, Any]]
-    tail: list[dict[str, Any]]
-    dropped: int
-    undisplayed: int
+Item = dict[str, Any]
 
 
 class LogBuffer:
-    """Buffers one job's output for its log: merges writes, and limits their rate and total size."""
+    """Buffers one job's output for its log: merges writes, and limits their rate.
+
+    Attributes
+    ----------
+    clears_next : bool
+        Whether the next output clears the log for its readers.
+    """
 
     def __init__(self, *, exact: bool = False) -> None:
         self._exact = exact
-        self._items: list[dict[str, Any]] = []
-        self._bytes = 0
+        self._writes: deque[tuple[str, str] | Item] = deque()
+        self._size_bytes = 0
+        self._by_id: dict[str, Item] = {}
+        self._clears = self._has_gap = self.clears_next = False
         self._tokens = float(LOG_FRAMES_A_SECOND)
         self._shown_from = 0.0
         self._interval = SHORTEST_INTERVAL
-        self._clears_next = False
-        self._last_updates: dict[str, dict[str, Any]] = {}  # displays over the limit, written at the end
-        self._displays = 0
-        self._tail: deque[tuple[str, str]] = deque()
-        self._tail_bytes = 0
-        self.dropped = 0
-        self.undisplayed = 0
         self.next_at = 0.0
 
     @property
     def waits(self) -> bool:
         """Whether there are items to write."""
-        return bool(self._items)
-
-    def state(self) -> BufferState:
-        """Return what `restore` needs. It does not include the items that `take` would return."""
-        return BufferState(
-            text_bytes=self._bytes,
-            display_bytes=self._displays,
-            clears_next=self._clears_next,
-            last_updates=list(self._last_updates.values()),
-            tail=self._tail_items(),
-            dropped=self.dropped,
-            undisplayed=self.undisplayed,
-        )
-
-    def restore(self, state: BufferState) -> None:
-        """Make this new buffer continue the one of an earlier attempt."""
-        self._bytes = state["text_bytes"]
-        self._displays = state["display_bytes"]
-        self._clears_next = state["clears_next"]
-        self._last_updates = {item.get("id", ""): item for item in state["last_updates"]}
-        self.dropped = state["dropped"]
-        self.undisplayed = state["undisplayed"]
-        for item in state["tail"]:
-            for line in item["text"].splitlines(keepends=True):  # the tail drops whole entries
-                self._add_to_tail(item["stream"], line, _size(line))
+        return bool(self._writes) or self._clears
 
     def clear(self, *, wait: bool) -> None:
         """Clear the log for its readers: immediately or, with `wait`, when more output arrives."""
-        self._clears_next = wait
+        self.clears_next = wait
         if not wait:
-            self._items = [{"stream": "stdout", "text": [], "clear": True}]  # later text joins this item
-            self._tail.clear()
-            self._tail_bytes = self.dropped = 0
+            self._writes = deque(each for each in self._writes if isinstance(each, dict) and "item" in each)
+            self._size_bytes = sum(map(_memory_of, self._writes))  # the images of `run.log` stay
+            self._by_id.clear()
+            self._clears = True
 
     def add(self, stream: str, text: str) -> None:
         """Add printed text."""
-        if self._clears_next:
+        if self.clears_next:
             self.clear(wait=False)
-        size = _size(text)
-        if self._bytes + size > LOG_LIMIT:
-            if not self._tail_bytes:
-                self._bytes = LOG_LIMIT
-                note = note_item(
-                    f"the log has reached {LOG_LIMIT >> 20} MiB; "
-                    "the last part of the output will be added when the job finishes"
-                )
-                self._items.append({"stream": note["stream"], "text": [note["text"]]})
-            self._add_to_tail(stream, text, size)
-            return
-        self._bytes += size
-        last = self._items[-1] if self._items else None
-        if last is not None and last.get("stream") == stream:
-            last["text"].append(text)
-        else:
-            self._items.append({"stream": stream, "text": [text]})
+        self._append((stream, text))
 
-    def _add_to_tail(self, stream: str, text: str, size: int) -> None:
-        self._tail.append((stream, text[-LOG_TAIL:]))
-        self._tail_bytes += _size(self._tail[-1][1])
-        self.dropped += size - _size(self._tail[-1][1])
-        while self._tail_bytes > LOG_TAIL and len(self._tail) > 1:
-            oldest = _size(self._tail.popleft()[1])
-            self._tail_bytes -= oldest
-            self.dropped += oldest
-
-    def _tail_items(self) -> list[dict[str, Any]]:
-        items = []
-        for stream, texts in groupby(self._tail, key=itemgetter(0)):
-            text = "".join(text for _, text in texts)
-            items.append({"stream": stream, "text": text.encode("utf-8", "replace").decode()})
-        return items
-
-    def show(self, item: dict[str, Any]) -> None:
+    def show(self, item: Item) -> None:
         """Add a display."""
-        bundle, id = item["display"], item.get("id")
-        if self._clears_next:
+        if self.clears_next:
             self.clear(wait=False)
-        size = max(_ITEM_BYTES, size_of(bundle))
-        if self._displays + size > DISPLAYS_LIMIT:
-            if id is None and "result" not in item:
-                self.undisplayed += 1
-            else:
-                self._last_updates[id or ""] = item
+        id = item.get("id")
+        if id and id in self._by_id and item.get("update") is not False:
+            self._size_bytes += size_of(item["display"]) - size_of(self._by_id[id]["display"])
+            self._by_id[id]["display"] = item["display"]
             return
-        self._displays += size
-        is_new = not id or item.get("update") is False
-        earlier = (
-            None if is_new else next((n for n, old in enumerate(self._items) if old.get("id") == id), None)
-        )
-        if earlier is not None:
-            self._items[earlier] = {**self._items[earlier], "display": bundle}
-            return
-        self._items.append(item)
+        item = dict(item)
+        self._append(item)
+        if id:
+            self._by_id[id] = item
 
-    def take(self, now: float, *, last: bool) -> list[dict[str, Any]]:
+    def _append(self, write: tuple[str, str] | Item) -> None:
+        while self._size_bytes > BUFFER_BYTES:
+            self._size_bytes -= _memory_of(self._writes.popleft())
+            self._by_id.clear()
+            self._has_gap = True
+        self._writes.append(write)
+        self._size_bytes += _memory_of(write)
+
+    def take(self, now: float) -> list[Item]:
         """Remove and return the items to write: in order if the rate limit allows, else merged by stream."""
         self._tokens = min(
             float(LOG_FRAMES_A_SECOND), self._tokens + (now - self._shown_from) * LOG_FRAMES_A_SECOND
         )
         self._shown_from = now
-        items, self._items = self._items, []
+        items = self._take_in_order()
         if self._exact:  # all items together count as one commit
             self._tokens -= 1
         else:
@@ -174,34 +111,52 @@ class LogBuffer:
         has_paused = now - self.next_at > _PAUSE
         self._interval = SHORTEST_INTERVAL if has_paused else min(2 * self._interval, LONGEST_INTERVAL)
         self.next_at = now + max(self._interval, (2 - self._tokens) / LOG_FRAMES_A_SECOND)
-        taken = [
-            {**item, "text": "".join(item["text"]).encode("utf-8", "replace").decode()}
-            if "stream" in item
-            else item
-            for item in items
-        ]
-        if last and self.dropped:
-            taken.append(note_item(f"{self.dropped:,} bytes of output dropped here"))
-        if last:
-            taken += self._last_updates.values()
-            taken += self._tail_items()
-        if last and self.undisplayed:
-            taken.append(note_item(f"{self.undisplayed:,} displays dropped; the limit is 64 MiB per job"))
-        return taken
+        return [piece for item in items for piece in _pieces(item)]
+
+    def _take_in_order(self) -> list[Item]:
+        """Empty the buffer. Consecutive writes to a stream become one item, with a list of texts."""
+        items: list[Item] = [{"stream": "stdout", "text": [], "clear": True}] if self._clears else []
+        if self._has_gap:
+            note = note_item("output was dropped here, because it could not be stored in time")
+            self._writes.appendleft((note["stream"], note["text"]))
+        for write in self._writes:
+            if isinstance(write, dict):
+                items.append(write)
+            elif items and items[-1].get("stream") == write[0]:
+                items[-1]["text"].append(write[1])
+            else:
+                items.append({"stream": write[0], "text": [write[1]]})
+        self._writes.clear()
+        self._by_id.clear()
+        self._size_bytes = 0
+        self._clears = self._has_gap = False
+        return items
 
 
-def _size(text: str) -> int:
-    return len(text) if text.isascii() else len(text.encode("utf-8", "replace"))
+def _memory_of(write: tuple[str, str] | Item) -> int:
+    return _WRITE_BYTES + (size_of(write["display"]) if isinstance(write, dict) else len(write[1]))
 
 
-def note_item(text: str) -> dict[str, Any]:
+def _pieces(item: Item) -> Iterator[Item]:
+    if "stream" not in item:
+        yield item
+        return
+    text = "".join(item["text"]).encode("utf-8", "replace").decode()
+    if len(text) > _VERBATIM_CHARACTERS:
+        text = _OVERWRITTEN.sub("", text)
+    yield {**item, "text": text[:_PIECE_CHARACTERS]}
+    for start in range(_PIECE_CHARACTERS, len(text), _PIECE_CHARACTERS):
+        yield {"stream": item["stream"], "text": text[start : start + _PIECE_CHARACTERS]}
+
+
+def note_item(text: str) -> Item:
     """Return the log item for a note from lakeshore."""
     return {"stream": "stderr", "text": f"\n[lakeshore: {text}]\n"}
 
 
-def _merged(items: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    streams: dict[str, dict[str, Any]] = {}
-    merged: list[dict[str, Any]] = []
+def _merged(items: list[Item]) -> list[Item]:
+    streams: dict[str, Item] = {}
+    merged: list[Item] = []
     for item in items:
         stream = item.get("stream")
         if stream is None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Final, TypedDict
+from typing import TYPE_CHECKING, Final, NotRequired, TypedDict
 
 from lakeshore import wire
 from lakeshore.operations.frames import BEGIN, frame_in
@@ -18,9 +18,16 @@ from lakeshore.worker.reporting import checkpoints
 
 if TYPE_CHECKING:
     from lakeshore.metrics.recorder import RecorderState
-    from lakeshore.worker.reporting.log_buffer import BufferState
 
 _KEY: Final = "position"
+
+
+class LogState(TypedDict):
+    """The attributes of the `LogBuffer` and the `LogBudget` with which a later attempt continues the log."""
+
+    clears_next: bool
+    dropped: int
+    blocks: NotRequired[list[list[int]]]
 
 
 class Position(TypedDict):
@@ -30,8 +37,6 @@ class Position(TypedDict):
     ----------
     seq : int
         The number of the log's last frame, or -1 if the log was empty.
-    buffer : BufferState
-        What the log's limits had counted and held back.
     tag : int
         Identifies the mark in the progress journal that says where the curves stood.
     recorder : RecorderState
@@ -41,7 +46,7 @@ class Position(TypedDict):
     """
 
     seq: int
-    buffer: BufferState
+    buffer: LogState
     tag: int
     recorder: RecorderState
     seconds: float

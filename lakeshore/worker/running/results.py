@@ -103,9 +103,9 @@ class Results:
         The result of such a job is saved as the last value of its stream.
         """
         self._state.cancel.hold(True)  # the function has returned, so no interrupt may cost its result
-        # A cell gives back variables instead, and the magic's call must not fail unless the plain one does.
+        # A cell or a notebook returns no keys, and the magic's call must not fail unless the plain one does.
         cfg = self._state.envelope.cfg
-        if "process" in cfg or (is_submitted_call(cfg) and "is_udf" not in cfg):
+        if "process" in cfg or type(result) is Document or (is_submitted_call(cfg) and "is_udf" not in cfg):
             yielded = [*yielded, *(key.given for key in written_keys())]
         run = current()
         self._uploads.outputs.mentioned_in([result, yielded], run)  # this mends links between keys

@@ -18,7 +18,6 @@ from support.long_form import LONG
 from support.waiting import wait_until
 
 from lakeshore import InvocationFailed, run, thunk
-from lakeshore.worker.reporting.log_buffer import LOG_LIMIT, LOG_TAIL
 
 IMPATIENT = """
 from lakeshore.worker import heartbeat
@@ -367,7 +366,7 @@ def test_the_log_holds_what_a_body_s_processes_print(daemon, q):
     assert "grandchild" in out
 
 
-def test_a_flood_of_prints_leaves_a_bounded_log(daemon, plane, q):
+def test_a_flood_of_prints_is_stored_whole(daemon, plane, q):
     def job():
         for _ in range(8_000):
             print("x" * 1000)
@@ -375,7 +374,7 @@ def test_a_flood_of_prints_leaves_a_bounded_log(daemon, plane, q):
     inv = q.submit(thunk(job))
     daemon.once()
     assert plane.get(inv)["state"] == "succeeded"
-    assert sum(len(item["text"]) for item in q.logs(inv)) < LOG_LIMIT + LOG_TAIL + 1000
+    assert sum(len(item["text"]) for item in q.logs(inv)) == 8_000 * 1001
 
 
 def test_display_and_progress_work_in_a_child_process(daemon, q, plane):

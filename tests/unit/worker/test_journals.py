@@ -13,7 +13,7 @@ from lakeshore.worker.heartbeat import RunningJob
 from lakeshore.worker.reporting import log_buffer
 from lakeshore.worker.reporting.gathering import PAUSE
 from lakeshore.worker.reporting.journals import Flusher, Journals
-from lakeshore.worker.reporting.log_buffer import LOG_FRAMES_A_SECOND, LOG_LIMIT, LOG_TAIL
+from lakeshore.worker.reporting.log_buffer import LOG_FRAMES_A_SECOND
 
 
 @pytest.fixture
@@ -142,18 +142,26 @@ def test_a_lost_claim_is_raised_at_the_next_value(plane, flusher):
 
 
 @pytest.mark.slow
-def test_a_log_keeps_its_beginning_and_its_newest_lines(plane, flusher):
+def test_a_flood_of_lines_is_stored_whole_in_few_items(plane, flusher):
     journals, began = journals_of(plane, flusher), time.monotonic()
-    for n in range(80_000):
-        journals.write("stdout", f"{n:099}\n")
+    lines = [f"{n:099}\n" for n in range(80_000)]
+    for line in lines:
+        journals.write("stdout", line)
     journals.close()
     items = bodies(plane, "j.log")
-    text = "".join(item["text"] for item in items)
-    numbers = [int(line) for line in text.splitlines() if line.isdecimal()]
-    first, last = LOG_LIMIT // 100, LOG_TAIL // 100
-    assert numbers == [*range(first), *range(80_000 - last, 80_000)]
-    assert f"{(80_000 - first - last) * 100:,} bytes" in text
-    assert len(items) < most_log_items(began)
+    assert "".join(item["text"] for item in items) == "".join(lines)
+    assert len(items) < most_log_items(began) + 8_000_000 // 250_000
+
+
+def test_output_that_waits_too_long_loses_its_start_with_a_mark(plane, monkeypatch):
+    monkeypatch.setattr(log_buffer, "BUFFER_BYTES", 1000)
+    journals = journals_of(plane, Flusher())
+    for n in range(100):
+        journals.write("stdout", f"{n}\n")
+    journals.close()
+    mark, rest = bodies(plane, "j.log")
+    assert "output was dropped here" in mark["text"]
+    assert rest["text"].split() == [str(n) for n in range(90, 100)]
 
 
 @pytest.mark.parametrize(
@@ -169,35 +177,12 @@ def test_a_log_keeps_what_was_written(plane, flusher, written, logged):
     assert bodies(plane, "j.log") == [{"stream": "stderr", "text": logged}]
 
 
-def test_of_a_display_the_last_update_is_kept_beyond_the_limit(plane, flusher, monkeypatch):
-    monkeypatch.setattr(log_buffer, "DISPLAYS_LIMIT", 100)
-    journals = journals_of(plane, flusher)
-    for n in range(50):
-        journals.display({"text/plain": f"{n:20}"}, "bar")
-        journals.flush_due()
-    journals.close()
-    assert bodies(plane, "j.log")[-1] == {"display": {"text/plain": f"{49:20}"}, "id": "bar"}
-
-
 def test_a_burst_of_displays_is_kept(plane, flusher):
     journals = journals_of(plane, flusher)
     for n in range(500):
         journals.display({"text/plain": str(n)})
     journals.close()
     assert bodies(plane, "j.log") == [{"display": {"text/plain": str(n)}} for n in range(500)]
-
-
-def test_charts_count_towards_the_limit_and_the_result_is_kept_beyond_it(plane, flusher, monkeypatch):
-    monkeypatch.setattr(log_buffer, "DISPLAYS_LIMIT", 1000)
-    journals = journals_of(plane, flusher)
-    chart = {"application/json": {"x": ["value"] * 100}}
-    for _ in range(3):
-        journals.display(chart)
-    journals.output({"display": chart, "result": True})
-    journals.close()
-    first, result, note = bodies(plane, "j.log")
-    assert (first, result) == ({"display": chart}, {"display": chart, "result": True})
-    assert "2 displays dropped" in note["text"]
 
 
 def test_without_a_log_output_goes_only_to_the_tee(plane, flusher):

@@ -15,7 +15,7 @@ from lakeshore.operations.metrics import JobMetrics
 from lakeshore.worker import output
 from lakeshore.worker.children import crashes
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.reporting import checkpoints, log_buffer
+from lakeshore.worker.reporting import checkpoints, log_budget
 from lakeshore.worker.reporting.journals import Flusher, Journals
 
 
@@ -217,16 +217,16 @@ def test_output_that_was_cleared_after_the_snapshot_returns(q, plane, wait):
     assert rendered(q.logs("second")) == {"stdout": "b\nc\n"}
 
 
-def test_the_limits_of_the_log_apply_to_all_attempts_together(q, plane, monkeypatch):
-    monkeypatch.setattr(log_buffer, "LOG_LIMIT", 20)
-    monkeypatch.setattr(log_buffer, "LOG_TAIL", 40)
-    monkeypatch.setattr(log_buffer, "DISPLAYS_LIMIT", 10)
-    steps = [printing(f"{n:03}\n") for n in range(30)]
-    steps[8:8] = [showing("plot", {"text/plain": f"plot {n}"}, update=n > 0) for n in range(3)]
-    play(plane, "plain", steps)
-    play(plane, "job", steps, [(3, 12), (20, 25), (30, 32)])
-    assert rendered(q.logs("job")) == rendered(q.logs("plain"))
-    assert "60 bytes of output dropped" in rendered(q.logs("job"))["stderr"]
+def test_the_limit_of_the_log_applies_to_all_attempts_together(q, plane, monkeypatch):
+    monkeypatch.setattr(log_budget, "LOG_BYTES", 20_000)
+    monkeypatch.setattr(log_budget, "BLOCK_BYTES", 100)
+    play(plane, "job", [printing(f"{n:0299}\n") for n in range(90)], [(30, 40), (60, 65)])
+    shown = rendered(q.logs("job"))
+    numbers = list(map(int, shown["stdout"].split()))
+    assert numbers[:40] == list(range(40))
+    assert numbers[-10:] == list(range(80, 90))
+    assert len(shown["stdout"]) < 20_000
+    assert shown["stderr"].count("bytes of output dropped") == 1
 
 
 def test_the_log_returns_to_the_last_snapshot_that_was_committed(q, plane, monkeypatch):

@@ -146,7 +146,6 @@ class FileContents(Aspect):
         self._observer.log = log
 
     def _announce(self, folder: Path) -> None:
-        set_aside.discard_abandoned(self._backups)
         self.session.sink.remember({_FIRST_LOG: os.fsencode(folder), "started_ns": self._started_ns})
 
     def _undo_lost_attempts(self) -> None:
@@ -264,8 +263,6 @@ class FileContents(Aspect):
         """Start a new undo log."""
         remember = functools.partial(self._remember_change, self._tag)
         with self._observer.lock, accesses.unobserved():
-            if self._n_tags <= 1:
-                set_aside.discard_abandoned(self._backups)
             shutil.rmtree(self._backups, ignore_errors=True)
             # The backups of an attempt that has lost its claim must not mix with those of the next.
             folder = self._backups / f"{self._attempt}-{self._tag}"

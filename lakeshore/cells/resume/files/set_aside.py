@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shutil
 import time
@@ -18,8 +17,6 @@ from lakeshore.shipping.cluster_sharing import STATE
 
 NOTE: Final = "what the interrupted attempt had written to"
 """The start of each note."""
-_ABANDONED_SECONDS: Final = 7 * 24 * 3600
-"""The age at which the backups of a job that was cancelled or killed for good are deleted."""
 
 
 class SetAside(AbstractContextManager["SetAside"]):
@@ -44,7 +41,8 @@ class SetAside(AbstractContextManager["SetAside"]):
         place = self._folder / paths.relative(path).lstrip(os.sep)
         while paths.version_of(place) is not None:
             place = place.with_name(f"{place.name}.earlier")
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for folder in (self._folder.parent, self._folder):
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         place.parent.mkdir(parents=True, exist_ok=True)
         self._places[path] = place
         return place
@@ -82,11 +80,3 @@ def discard(job: str) -> None:
     """Delete the backups of the running job."""
     if job:
         shutil.rmtree(backup_folder_of(job), ignore_errors=True)
-
-
-def discard_abandoned(own: Path) -> None:
-    """Delete the old backups of other jobs, which are beside the directory of this one."""
-    with contextlib.suppress(OSError):  # there are none, or another job is deleting them
-        for folder in own.parent.iterdir():
-            if time.time() - folder.stat().st_mtime > _ABANDONED_SECONDS:
-                shutil.rmtree(folder, ignore_errors=True)
