@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 LAYERS = {
     -1: "errors stored_names shipping.credentials base.text base.file_names",
     0: "base states settings version shipping.hidden shipping.cluster_sharing",
-    1: "analysis ids inventory wire context keys metrics base.same_files",
+    1: "analysis ids inventory wire context keys metrics base.same_files base.homes",
     2: "job_files tracking charts shipping.git_trees",
     3: "planes outputs",
     4: "operations",

@@ -159,18 +159,14 @@ def within(outputs: list[Output], limit_bytes: int) -> list[Output]:
     by_seq = {output.seq: output for output in outputs}
     for parent, own in bulk.items():
         if sizes[parent] > share:
-            n_last = max(1, _n_within(own[::-1], share * 3 // 4))
-            middle = own[_n_within(own, share // 4) : -n_last]
-            if not middle:
-                continue
-            *rest, last = middle
+            *rest, last = own[_n_within(own, share // 4) : len(own) - _n_within(own[::-1], share * 3 // 4)]
             mark = Message.new("iopub", "stream", name="stderr", text=_OMITTED)
             # At the end of the gap, the mark reaches everybody who has missed a part of it.
             by_seq[last.seq] = Output(mark.replacing("parent", last.message.read("parent")), last.seq)
             for output in rest:
                 del by_seq[output.seq]
     kept = list(by_seq.values())
-    return kept[-max(1, _n_within(kept[::-1], limit_bytes)) :]
+    return kept[len(kept) - _n_within(kept[::-1], limit_bytes) :]
 
 
 def _fair_share(sizes: Iterable[int], total: int) -> int:

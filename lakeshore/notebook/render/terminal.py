@@ -68,15 +68,25 @@ class Terminal:
         self._column = 0
         self._over = 0
         self._pen = PLAIN
-        self._incomplete = ""
+        self._incomplete = self._flood = ""
 
     def feed(self, text: str) -> None:
         """Add output."""
+        if len(text) > MAX_FEED:
+            self._flood = text[-MAX_FEED:]  # it waits, since the next one may push it out of view
+        else:
+            self._take_flood()
+            self._take(text)
+
+    def _take_flood(self) -> None:
+        if self._flood:
+            self._new_line()
+            text, self._flood, self._incomplete = self._flood, "", ""
+            self._take(text)
+
+    def _take(self, text: str) -> None:
         text = self._incomplete + text
         self._incomplete = ""
-        if len(text) > MAX_FEED:
-            self._new_line()
-            text = text[-MAX_FEED:]
         cut = _CUT.search(text, max(0, len(text) - _LONGEST_CUT))
         if cut is not None:
             text, self._incomplete = text[: cut.start()], cut[0]
@@ -93,6 +103,7 @@ class Terminal:
 
     def divide(self, label: str) -> None:
         """Add a line with a divider, such as ``"attempt 2"``."""
+        self._take_flood()
         while self._below:
             self._new_line()
         if self._cells:
@@ -103,6 +114,7 @@ class Terminal:
 
     def lines(self, n: int) -> list[Line]:
         """Return the last `n` lines, including the unfinished line."""
+        self._take_flood()
         rows = [*self._above, (self._cells, self._over), *reversed(self._below)]
         while len(rows) > len(self._above) and not rows[-1][0]:
             rows.pop()

@@ -10,14 +10,17 @@ import numpy as np
 import pytest
 from support import postgres_server
 
-from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, UnknownInvocation, thunk
-from lakeshore.operations import space
+from lakeshore import Dispatch, DispatchError, HttpDispatch, SyncQueue, UnknownInvocation, thunk, wire
+from lakeshore.operations import disk_use, space
 from lakeshore.planes.content.store import Use
 from lakeshore.planes.files import FILES, JOBS, job_key
 from lakeshore.planes.postgres import PostgresDispatch
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 from lakeshore.wire.envelope import content_in
+from lakeshore.worker.heartbeat import RunningJob
+from lakeshore.worker.reporting import log_budget
+from lakeshore.worker.reporting.journals import Flusher, Journals
 
 pytestmark = pytest.mark.usefixtures("home")
 
@@ -184,3 +187,68 @@ def test_the_files_of_jobs_are_counted_and_freed_at_once(q, tmp_path):
     assert q.plane.get_file(JOBS, job_key(twins[1], "model.pt"), io.BytesIO())
     assert space.prune(q.plane, 0) == (2, 2 * MB, {})
     assert stored_megabytes() == 1
+
+
+def test_a_long_log_loses_its_middle_and_its_replaced_displays(q, monkeypatch):
+    monkeypatch.setattr(log_budget, "LOG_BYTES", 5000)
+    monkeypatch.setattr(log_budget, "BLOCK_BYTES", 200)
+    id = q.submit(thunk(count))
+    sink = Journals(q.plane, RunningJob(q.plane.claim("q", "w"), "w", 600), Flusher(), exact=True)
+    for n in range(40):
+        sink.write("stdout", f"{n:0199}\n")
+        sink.display({"text/html": f"{n:0300}"}, "plot")
+        sink.flush_output()
+    q.plane.ack(id, "w")
+    items = list(q.logs(id))
+    start, end = "".join(item.get("text", "") for item in items).split("bytes of output dropped")
+    assert start.startswith(f"{0:0199}\n") and end.endswith(f"{39:0199}\n")
+    assert [int(item["display"]["text/html"]) for item in items if "display" in item] == [0, 39]
+
+
+def test_the_numbers_of_a_large_yielded_dict_reach_the_table(q):
+    id = q.submit(thunk(count))
+    q.plane.claim("q", "w")
+    classes = {f"class_{n}": n / 1000 for n in range(1000)}
+    last = {"loss": np.float32(0.5), "predictions": np.ones(5000), **classes, "val_acc": 0.75}
+    for value in ({"loss": 9.0}, last, {"lr": 0.1}):
+        q.plane.journal_extend(id, wire.value_frames(value))
+    q.plane.ack(id, "w")
+    assert q.table([id]).loc[id, ["loss", "class_999", "val_acc", "lr"]].tolist() == [0.5, 0.999, 0.75, 0.1]
+
+
+@pytest.mark.parametrize("q", ["sqlite", "http"], indirect=True)
+@pytest.mark.parametrize("how", ["delete", "prune"])
+def test_a_deleted_job_leaves_no_bytes_in_the_file(q, tmp_path, how):
+    def files_with(marker):
+        return [
+            file.name
+            for file in tmp_path.glob("store.sqlite*")
+            if file.is_file() and marker in file.read_bytes()
+        ]
+
+    ids = []
+    for n in range(60):
+        marker = b"stays" if n % 2 else b"patient"
+        ids.append(finished(q, thunk(count, marker * (1 + n**2)), result=marker * n, tags=["keep"] * (n % 2)))
+    assert files_with(b"patient")
+    if how == "delete":
+        space.delete_all(q.plane, ids[::2], dry_run=False)
+    else:
+        space.prune(q.plane, 0)
+    assert files_with(b"stays")
+    assert files_with(b"patient") == []
+
+
+@pytest.mark.parametrize("how", ["delete", "prune"])
+def test_the_directories_of_a_sweep_and_of_backups_go_with_their_job(q, home, how):
+    gone, kept = finished(q, thunk(count)), finished(q, thunk(count), tags=["keep"])
+    folders = {id: [home / "sweeps/project/jobs" / id, home / "backups" / id] for id in (gone, kept)}
+    for folder in (*folders[gone], *folders[kept]):
+        folder.mkdir(parents=True)
+        (folder / "model").write_bytes(bytes(1000))
+    assert [part.size_bytes for part in disk_use.parts_of(None, "lakeshore")] == [2000, 2000]
+    if how == "delete":
+        space.delete_all(q.plane, gone, dry_run=False)
+    else:
+        space.prune(q.plane, 0)
+    assert [folder.exists() for folder in (*folders[gone], *folders[kept])] == [False, False, True, True]

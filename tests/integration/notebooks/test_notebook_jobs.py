@@ -288,6 +288,19 @@ def test_files_beside_it_travel_to_other_machines(open_plane, make, tmp_path, ho
             assert printed(read_notebook(plane, job)) == "hello\n"
 
 
+def test_the_files_that_it_writes_on_another_machine_can_be_fetched(make, tmp_path, home):
+    file = make("open('model.txt', 'w').write(open('a.txt').read())")
+    pathlib.Path("a.txt").write_text("hello")
+    with contextlib.ExitStack() as stack:
+        q = SyncQueue("nb", dispatch=stack.enter_context(contextlib.closing(http(home, stack))))
+        job = q.submit(notebook_job(file))
+        os.rename(tmp_path / "project", tmp_path / "elsewhere")  # as on another machine
+        with q.worker(retries=0, allow_pickled=True, root=tmp_path / "worker"):
+            q.result(job, timeout=120)
+        assert "the job wrote model.txt." in logged(q, job)
+        assert q.fetch(job, "model.txt", tmp_path / "fetched.txt").read_text() == "hello"
+
+
 SLOW = (
     "import os, time\nprint('kernel', os.getpid())",
     (

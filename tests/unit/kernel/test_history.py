@@ -116,3 +116,11 @@ def test_a_transfer_follows_a_source_that_replaces_its_save_and_refuses_a_damage
     next(source.folder.glob(f"content/*-{3 << 20}")).write_bytes(bytes(3 << 20))
     with pytest.raises(DispatchError, match="damaged"):
         transfer(tmp_path).run()
+
+
+def test_a_save_after_a_restart_leaves_the_earlier_history(tmp_path):
+    before = store_of(tmp_path)
+    for cell in range(4):
+        save(before, cell, megabytes=0)
+    save(Store(KernelFolder(tmp_path).saves(1)), 0, megabytes=0)
+    assert cells_in(before) == [3, 2, 1, 0]

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from lakeshore import settings
+from lakeshore.base import homes
 from lakeshore.cells.resume.aspects import Session
 from lakeshore.cells.resume.files import paths
 from lakeshore.context import run
@@ -73,7 +74,8 @@ def backup_root() -> Path:
 
 def backup_folder_of(job: str) -> Path:
     """Return the directory of the running job."""
-    return backup_root() / "backups" / job
+    is_in_home = settings.allocation() is None
+    return (homes.private("backups") if is_in_home else backup_root() / "backups") / job
 
 
 def discard(job: str) -> None:
