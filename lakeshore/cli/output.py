@@ -351,8 +351,11 @@ def last_lines(entries: list[dict[str, Any]], count: int) -> list[dict[str, Any]
         if count <= 0 and not continues:
             break
         if isinstance(text, str):
-            lines = text.splitlines(keepends=True)[-(count + continues) :]
-            entry, count = {**entry, "text": "".join(lines)}, count + continues - len(lines)
+            lines = text.splitlines(keepends=True)
+            count += continues
+            if len(lines) > count:
+                return [{**entry, "text": "".join(lines[len(lines) - count :])}, *end[::-1]]
+            count -= len(lines)
         else:
             count -= 1
         end.append(entry)

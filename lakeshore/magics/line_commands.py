@@ -114,6 +114,7 @@ class LineCommands:
 
     def _overview(self) -> Record:
         from lakeshore.notebook import kernel_workers
+        from lakeshore.operations import disk_use
         from lakeshore.operations.space import LARGEST_COLUMNS, largest_table, space_of, space_text
 
         plane = impatient(default_plane())
@@ -140,6 +141,8 @@ class LineCommands:
             shown["store"] = space_text(space)
             if largest:
                 shown["largest"] = largest
+        if parts := disk_use.parts_of(space, "%lakeshore"):
+            shown["space"] = Table([part.cells() for part in parts], disk_use.COLUMNS)
         status.shown = shown
         return status
 

@@ -35,7 +35,8 @@ def test_files_stay_private_and_only_go_with_their_jobs(tmp_path):
             os.utime(folder, (time.time() - 31 * 86400,) * 2)
         k.ok("%%lakeshore run gpu --grid v=[1,2]\nv = 0\nprint(v)", "%lakeshore wait _lakeshore")
         assert k.ok("%lakeshore load {ids[1]}", "w, int(open('model.txt').read())") == "(8, 8)"
-        assert "versions of files" in k.run("%lakeshore doctor").text
+        for command in ("status", "doctor"):
+            assert "versions of files" in k.run(f"%lakeshore {command}").text
 
         k.ok("%lakeshore delete ids job --yes")
         assert len(folders) == 3
