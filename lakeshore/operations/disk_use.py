@@ -17,6 +17,7 @@ _PRUNE: Final = "{command} prune --older-than 30d"
 _FOLDERS: Final = {
     "job-files": ("versions of files", _PRUNE),
     "records": ("records of code", _PRUNE),
+    "post-mortems": ("frames of failed jobs", _PRUNE),
     "sweeps": ("files of sweeps", _PRUNE),
     "backups": ("backups of unfinished cells", _PRUNE),
     "lakeshore-outputs": ("files of run.write", f"{_PRUNE} --files"),

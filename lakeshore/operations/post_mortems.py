@@ -14,15 +14,15 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypedDict
 
 from lakeshore import settings, wire
-from lakeshore.base import posix
+from lakeshore.base import homes, posix
 from lakeshore.base.caching import remember
 from lakeshore.errors import NotSupported, PlaneUnavailable, UnpackError
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Claimed, JobRow, Plane
 from lakeshore.planes.place import short_id
+from lakeshore.planes.store_names import store_of
 
-MOST_FILES: Final = 100
-"""The number of records that a worker's LAKESHORE_HOME keeps."""
+_FOLDER: Final = "post-mortems"
 FIRST_FAILURES: Final = 3
 """How many of the jobs that fail at one place keep their frames, on each worker."""
 
@@ -84,12 +84,12 @@ def save(plane: Plane, claimed: Claimed, worker_id: str, frames: bytes) -> None:
     )
     record = whole
     if not plane.trusted and own.remote is None and type(unpacked := wire.unpack(frames)) is list:
-        _write_file(claimed.id, whole)
+        _write_file(plane, claimed.id, whole)
         record = {**whole, "frames": wire.pack(_without_values(unpacked)), "has_values": False}
     try:
         own.save_post_mortem(claimed.id, worker_id, data=wire.pack(record), fence=claimed.fence)
     except NotSupported:
-        _write_file(claimed.id, whole)
+        _write_file(plane, claimed.id, whole)
     except PlaneUnavailable as error:  # a full disk may still have room for the reason
         record = {**whole, "frames": wire.pack({"problem": str(error)})}
         own.save_post_mortem(claimed.id, worker_id, data=wire.pack(record), fence=claimed.fence)
@@ -138,18 +138,22 @@ def _unpacked(data: bytes) -> _Record | None:
 
 
 def _path_of(id: str) -> Path:
-    return settings.read().home / "post-mortems" / short_id(id)
+    return settings.read().home / _FOLDER / short_id(id)
 
 
-def _write_file(id: str, record: _Record) -> None:
-    path = _path_of(id)
+def _write_file(plane: Plane, id: str, record: _Record) -> None:
     with contextlib.suppress(OSError):  # the frames then lack their values
-        path.parent.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        path.parent.mkdir(mode=0o700, exist_ok=True)
-        path.write_bytes(wire.pack(record))
-        newest_first = sorted(path.parent.iterdir(), key=os.path.getmtime, reverse=True)
-        for old in newest_first[MOST_FILES:]:
-            old.unlink(missing_ok=True)
+        homes.private(_FOLDER)
+        _path_of(id).write_bytes(wire.pack({**record, "id": id, "store": store_of(plane)}))
+
+
+def free(plane: Plane) -> None:
+    """Delete this machine's records of the jobs that a plane no longer has."""
+    for path in (settings.read().home / _FOLDER).glob("*"):
+        with contextlib.suppress(OSError):
+            record: Mapping[str, Any] = _unpacked(path.read_bytes()) or {}
+            if record.get("store") == store_of(plane) and plane.get(record["id"]) is None:
+                path.unlink()
 
 
 def _read_file(id: str) -> _Record | None:

@@ -12,7 +12,7 @@ from lakeshore.base import hooks
 from lakeshore.base.text import one_line, plural, size, some
 from lakeshore.errors import DispatchError, NotSupported, UnknownInvocation
 from lakeshore.job_files import kept
-from lakeshore.operations import records
+from lakeshore.operations import post_mortems, records
 from lakeshore.operations.find import rows_of
 from lakeshore.operations.ownership import own_jobs
 from lakeshore.operations.summary import call_of, listed_envelope
@@ -95,6 +95,7 @@ def _reclaim(plane: Plane, deleted: Collection[str] | None = None) -> None:
     if host_of(plane).placement() is not None:
         with contextlib.suppress(NotSupported):  # the agent of an earlier release keeps none
             AgentFiles(plane).free()
+    post_mortems.free(plane)
     records.free(plane, None if deleted is None else set(deleted))
 
 

@@ -30,7 +30,7 @@ from lakeshore.server.tokens import Token
 
 _DELETIONS: Final = "lakeshore.deletions."
 """The start of `worker.children.keeper.deletions_topic`, which makes a worker drop the objects of a job."""
-_DESCRIBING: Final = ("kind", "qualname", "where", "source", "runtime", "uses", "ranks")
+_DESCRIBING: Final[Sequence[str]] = ("kind", "qualname", "where", "source", "runtime", "uses", "ranks")
 """The entries of an envelope's `fn` that describe the function. The others may have environment variables."""
 _SEARCHED_AT_ONCE: Final = 500
 

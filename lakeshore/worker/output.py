@@ -173,7 +173,7 @@ def failed_like(error: BaseException) -> str | None:
     places = [f"{frame.f_code.co_qualname}:{line}" for frame, line in traceback.walk_tb(error.__traceback__)]
     found = sink()
     with contextlib.suppress(DispatchError):  # the frames are then recorded
-        return found and found.failed_like(ascii([type(error).__name__, *places[-100:]]))
+        return None if found is None else found.failed_like(ascii([type(error).__name__, *places[-100:]]))
     return None
 
 

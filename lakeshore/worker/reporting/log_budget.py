@@ -78,7 +78,7 @@ class LogBudget:
                 self._replaceable.pop(self._lines, None)  # its last state stays visible
                 self._lines = lines
             return seq if item.get("clear") and not item["text"] else lines
-        id = item.get("id")
+        id: str | None = item.get("id")
         if id in self._ids and item.get("update") is not False:
             return id
         if id:
