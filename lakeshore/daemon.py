@@ -105,11 +105,7 @@ def parser() -> _Parser:
         "LAKESHORE_ROOT, or the current directory)",
     )
     add("--once", action="store_true", help="run at most one job, then exit")
-    add(
-        "--fair",
-        action="store_true",
-        help="let the owners of jobs take turns within each priority, instead of taking the oldest job",
-    )
+    add("--fair", action="store_true", help="let the owners of jobs take turns, which is the default")
     add("--file", type=Path, help="use this existing SQLite file instead of the one in LAKESHORE_HOME")
     add("--url", help="URL of a control plane (default: LAKESHORE_URL)")
     add("--token", help="token for the control plane (prefer LAKESHORE_CLIENT_TOKEN or --token-file)")
@@ -212,7 +208,7 @@ def parse(argv: Sequence[str] | None) -> tuple[argparse.Namespace, settings.Sett
     flags = flags_parser.parse_args(argv)
     try:
         posix.require("a worker process", THREAD_INSTEAD)
-        environment = settings.read()
+        environment = settings.read_for(flags.url)
         token = flags.token or environment.token
         if flags.token_file:
             token = settings.read_secret(flags.token_file, "--token-file")
@@ -226,7 +222,7 @@ def parse(argv: Sequence[str] | None) -> tuple[argparse.Namespace, settings.Sett
             raise ValueError("--file cannot be combined with --url")
         environment = replace(
             environment,
-            url=None if flags.file else flags.url or environment.url,
+            url=None if flags.file else environment.url,
             token=token,
             token_file=Path(flags.token_file).expanduser().absolute() if flags.token_file else None,
             namespace=flags.namespace or environment.namespace,

@@ -6,10 +6,11 @@ import os
 import re
 import warnings
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path, PurePath
 from typing import Final, TypeVar
+from urllib.parse import urlsplit
 
 from lakeshore.base.text import parse_duration, parse_size, parse_switch, unquote
 
@@ -47,10 +48,7 @@ NO_INTERNALS: Final = "LAKESHORE_NO_INTERNALS"
 DESCRIPTIONS: Final = {
     "LAKESHORE_HOME": "The directory for `dispatch.sqlite`, code and files. The default is `~/.lakeshore`.",
     _URL: "Where jobs are kept: the URL of a control plane, a `postgresql://…` URL, or `ssh://HOST`.",
-    _TOKEN: (
-        "The token for the control plane. If LAKESHORE_URL is set, it is sent only to that host, or to one "
-        "that you name on the command line."
-    ),
+    _TOKEN: "The token for the control plane. If LAKESHORE_URL is set, it is sent only to that server.",
     "LAKESHORE_NAMESPACE": "The namespace. The default is `default`.",
     "LAKESHORE_INSECURE": "Set to `1`, `true`, `yes` or `on` to allow plain HTTP to another machine.",
     CA_FILE: (
@@ -357,6 +355,24 @@ def read() -> Settings:
         allow_network_fs=_parsed("LAKESHORE_ALLOW_NETWORK_FS", parse_switch, False),
         insecure=_parsed("LAKESHORE_INSECURE", parse_switch, False),
     )
+
+
+def read_for(url: str | None) -> Settings:
+    """Like `read`, for an address that overrides LAKESHORE_URL. Another server does not get the token."""
+    found = read()
+    if not url:
+        return found
+    is_own = found.url is None or _origin(found.url) == _origin(url)
+    return replace(found, url=url, token=found.token if is_own else None)
+
+
+def _origin(url: str) -> object:
+    """Return the scheme, the host and the port of a URL."""
+    try:
+        parts = urlsplit(url.strip())
+        return parts.scheme, parts.hostname, parts.port or {"http": 80, "https": 443}.get(parts.scheme)
+    except ValueError:
+        return url
 
 
 def ca_file() -> Path | None:

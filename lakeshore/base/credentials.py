@@ -19,9 +19,10 @@ import enum
 import functools
 import io
 import math
+import os
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import islice, pairwise
 from pathlib import PurePath
 from types import (
@@ -36,6 +37,8 @@ from typing import Any, Final, NamedTuple
 
 SCHEMES: Final = ("bearer", "basic", "token", "bot", "key", "apikey", "api-key")
 """The words that precede a credential in a header."""
+SHORTEST_SECRET: Final = 6
+"""A shorter text occurs in other data by chance."""
 
 
 def is_possible_credential(name: str, value: object) -> bool:
@@ -58,6 +61,40 @@ def is_private_variable(name: str, value: str | None) -> bool:
         return False
     is_setting = _SWITCH.fullmatch(value) or _MARKER.fullmatch(value) or value.isdecimal()
     return is_possible_credential(name, value) or (suggests_credential(name) and not is_setting)
+
+
+def secrets_among(
+    variables: Mapping[str, str | None], inherited: Mapping[str, str], sent: Collection[str] = ()
+) -> set[str]:
+    """Return the values of the environment variables that nothing saved or shown may contain.
+
+    A mistake may cost a Python variable, so a merely possible credential needs more evidence: it was `sent`
+    on purpose, or it has a telling name and was not just `inherited`.
+    """
+    found = set()
+    for name, value in variables.items():
+        if not value or len(value) < SHORTEST_SECRET or value.startswith(("/", "~", ".")):
+            continue
+        is_opaque = is_possible_credential("", value)
+        is_word = value.isalpha() and not is_opaque  # a word also occurs by chance
+        is_chosen = value != inherited.get(name) and not is_word
+        has_evidence = name in sent or (suggests_credential(name) and (is_chosen or is_opaque))
+        is_certain = is_certain_credential(name, value) and not is_word
+        if is_certain or (has_evidence and is_possible_credential(name, value)):
+            found.add(value)
+    return found
+
+
+def own_secrets() -> list[str]:
+    """Return the `secrets_among` the environment variables of this process, longest first."""
+    return _own_secrets(tuple(getattr(os.environ, "_data", os.environ).items()))
+
+
+@functools.lru_cache(maxsize=1)  # decoding and judging all variables is slow
+def _own_secrets(state: object) -> list[str]:
+    variables = os.environ.copy()  # a job cannot tell which of them the user has chosen
+    of_programs = {name: value for name, value in variables.items() if "SESSION" in name}
+    return sorted(secrets_among(variables, of_programs), key=len, reverse=True)
 
 
 def suggests_credential(name: str) -> bool:
@@ -84,8 +121,36 @@ def redacted(text: str) -> str:
     """Return a program's output without the words that may be credentials."""
     text = _ASSIGNMENT.sub(_without_value, text)
     text = _LONG_RUN.sub(lambda found: "***" if _is_random(found[0]) else found[0], text)
+    return masked_text(text)
+
+
+def masked_text(text: str) -> str:
+    """Return an error or a title without credentials. Unlike `redacted`, this keeps ids, hashes and code."""
+    for secret in own_secrets():
+        text = text.replace(secret, "***")
     text = _CERTAIN_FORM.sub(lambda found: f"{found['user']}***@" if found["user"] else "***", text)
-    return _POSSIBLE_FORM.sub("***", text)
+    return _ASSIGNMENT.sub(_without_credential, _POSSIBLE_FORM.sub("***", text))
+
+
+def masked(name: str, value: Any) -> Any:
+    """Return an argument for display, with ``***`` for each possible credential in it."""
+    kind = type(value)
+    if kind is str and (text := masked_text(value)) != value:
+        return "***" if is_possible_credential(name, text.replace("***", "")) else text
+    if not is_possible_credential(name, value) and not any(each in repr(value) for each in own_secrets()):
+        return value
+    if kind is dict:
+        return {masked("", key): masked(f"{name}.{key}", item) for key, item in value.items()}
+    if kind in (list, tuple) and (items := kind(masked(name, item) for item in value)) != value:
+        return items
+    return "***"
+
+
+def _without_credential(found: re.Match[str]) -> str:
+    """Hide the value of an assignment, unless that may be code such as ``token=args.token``."""
+    is_literal = found["sign"].endswith(("'", '"')) or found.string.endswith(("?", "&"), 0, found.start())
+    is_data = is_literal or _GENERATED.fullmatch(found["value"])
+    return f"{found['start']}***" if is_data and any(map(_is_possible, _assigned_in(found[0]))) else found[0]
 
 
 def redacted_lines(lines: Iterable[str], file: str, *, is_private: bool) -> list[str]:

@@ -22,7 +22,6 @@ from lakeshore.base import own_programs
 from lakeshore.base.gpus import gpu_names
 from lakeshore.base.integrations import libraries
 from lakeshore.base.patching import tolerating
-from lakeshore.base.text import encodable
 from lakeshore.cells.clients import lending
 from lakeshore.cells.ending import Process
 from lakeshore.cells.frames import frames_of, record_early
@@ -84,6 +83,7 @@ from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.children import gpu_use
 from lakeshore.worker.children.gpu_use import GPU_LIBRARIES
 from lakeshore.worker.output import Sink, failed_like
+from lakeshore.worker.outcome import storable
 from lakeshore.worker.running import project_view
 
 if TYPE_CHECKING:
@@ -440,7 +440,7 @@ def _value_and_error(shell: JobShell, error: BaseException | None) -> dict[str, 
 
 
 def _add_execution(ending: Ending, shell: JobShell, cell: Cell) -> None:
-    ending["traceback"] = [encodable(line) for line in shell.traceback]
+    ending["traceback"] = list(map(storable, shell.traceback))
     ending["has_value"] = bool(shell.values)
     ending["imported"] = [name for name in cell["own_imports"] if name in sys.modules]
     if pending := [name for name in lazy_imports.pending() if name in cell["own_imports"]]:

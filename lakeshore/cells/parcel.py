@@ -434,7 +434,7 @@ class Packer:
 
     def _keys(self, clients: list[Any]) -> Mapping[str, str | None]:
         """Return the `keys` of `Hidden`."""
-        return credentials.shared_keys(self.probes) if self._table.shares_files else {}
+        return credentials.keys_for(self._table, self.probes)
 
     def _pickler_for(self, name: str) -> Callable[..., _PartsPickler]:
         if not self.hidden:
@@ -599,7 +599,7 @@ class _Loader(Unpickler):
 
     def persistent_load(self, number: int | str | bytearray | Loaded) -> Any:
         if isinstance(number, bytearray):
-            return credentials.resolve(number)
+            return credentials.resolve(number, needs_keys=live.is_resuming.get())
         if isinstance(number, Loaded):
             return number.root
         if isinstance(number, str):

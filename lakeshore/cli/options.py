@@ -115,10 +115,9 @@ class PlaneOptions:
     @cached_property
     def environment(self) -> Settings:
         """The settings from the environment, overridden by these options."""
-        environment = settings.read()
         url, file = self.address
-        if file is None:
-            url = url or environment.url
+        environment = settings.read_for(url)
+        url = environment.url if file is None else None
         token = environment.token
         if self.token_file is not None:
             if url is None or is_postgres(url):

@@ -48,11 +48,9 @@ from lakeshore.cli.options import (
     with_any_plane,
 )
 from lakeshore.cli.output import FAILED
-from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
-from lakeshore.planes.base import capabilities
+from lakeshore.errors import PlaneUnavailable
 from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import is_postgres, open_plane
-from lakeshore.planes.owners import check_fair
 from lakeshore.planes.personal import member_of, owner_of_worker
 from lakeshore.planes.workers import is_gone, none_for
 from lakeshore.worker import record
@@ -106,8 +104,11 @@ def start(
         Option(
             "--exclusive",
             help="Give each job its GPUs to itself, among all workers of this machine that have this option. "
-            "A job with N ranks gets N of the GPUs in --gpus.",
+            "A job with N ranks gets N of the GPUs in --gpus. With a personal token, this is the default.",
         ),
+    ] = False,
+    share_gpus: Annotated[
+        bool, Option("--share-gpus", help="With a personal token, use a GPU even while another job does.")
     ] = False,
     detach: Annotated[
         bool, Option("--detach", help="Run the workers in the background, also after you have logged out.")
@@ -122,27 +123,52 @@ def start(
         from lakeshore.cli.detaching import SupervisorRecord  # imports the worker, like `_daemon_arguments`
 
         own_record = read_value(lambda _: SupervisorRecord(detached), str(detached), "--detached")
+    if exclusive and share_gpus:
+        raise typer.BadParameter("--exclusive and --share-gpus cannot be used together. Omit one of the two.")
+    sharing = Sharing(gpus, gpus_per_worker, exclusive, share_gpus, workers=workers if workers > 1 else None)
+    arguments = _daemon_arguments(context.args, context.command)
     environments: list[dict[str, str]] = [{}]
     if gpus is not None or gpus_per_worker is not None:
-        in_groups = functools.partial(gpu_environments, group=gpus_per_worker or 1)
-        environments = read_value(in_groups, "all" if gpus is None else gpus, "--gpus")
+        is_personal = not exclusive and _is_personal(arguments, waits=not detach)
+        if is_personal and gpus == "all" and not visible_gpus():  # a lab has one command for all machines
+            output.note("no GPU is visible, so the jobs will run without one")
+        else:
+            in_groups = functools.partial(gpu_environments, group=gpus_per_worker or 1)
+            environments = read_value(in_groups, "all" if gpus is None else gpus, "--gpus")
+            exclusive |= is_personal and not share_gpus and sys.platform == "linux"
     elif exclusive:
         raise typer.BadParameter("--exclusive needs GPUs, so add --gpus all or omit --exclusive.")
     elif workers > 1 and (visible := visible_gpus()):
         shared = f"{len(visible)} {plural(len(visible), 'GPU')}"
         output.note(f"{workers} workers will share {shared}. To start one worker per GPU, use --gpus all")
-    arguments = _daemon_arguments(context.args, context.command)
     if exclusive:
         environments = _exclusive(environments, arguments)
     if detach:
         from lakeshore.cli import detaching  # as above
 
-        sharing = Sharing(gpus, gpus_per_worker, exclusive, workers=workers if workers > 1 else None)
         return detaching.detach(sharing, arguments, context.args)
     environments *= workers
     limits = thread_limits(len(environments) * _processes_of_daemon(arguments))
     environments = [with_assignment(os.environ | limits | each) for each in environments]
     raise typer.Exit(Supervisor(arguments, environments, own_record).run())
+
+
+def _is_personal(arguments: list[str], *, waits: bool) -> bool:
+    """Return whether workers have a personal token. Like them, this `waits` for an unavailable server."""
+    from lakeshore import daemon
+
+    _, environment, _ = daemon.parse(arguments)
+    while environment.url is not None and not is_postgres(environment.url):
+        try:
+            with closing(open_plane(environment)) as plane:
+                probe(plane, _CHECK_SECONDS)
+                return member_of(plane) is not None
+        except PlaneUnavailable as exc:
+            if not waits:  # the detached process asks again
+                return False
+            output.note(f"waiting for the control plane: {exc}")
+            time.sleep(_CHECK_SECONDS)
+    return False
 
 
 def _exclusive(environments: list[dict[str, str]], arguments: list[str]) -> list[dict[str, str]]:
@@ -151,7 +177,8 @@ def _exclusive(environments: list[dict[str, str]], arguments: list[str]) -> list
 
     if daemon.parser().parse_args(arguments).isolation == "inline":
         raise typer.BadParameter(
-            "--exclusive frees a GPU by ending the job's process, so omit --isolation inline."
+            "--exclusive, which is the default with a personal token, frees a GPU by ending the job's "
+            "process, so omit --isolation inline."
         )
     try:
         return exclusive_environments(environments)
@@ -288,13 +315,13 @@ def _daemon_arguments(arguments: list[str], command: Any = None) -> list[str]:
         arguments += ["--url", url]
     if own.token:
         os.environ["LAKESHORE_CLIENT_TOKEN"] = own.token
+        if url is not None:  # the variable is only sent to this address
+            os.environ["LAKESHORE_URL"] = url
     flags, environment, _ = daemon.parse(arguments)
     if environment.url is None:
         default_file(environment)  # rejects a LAKESHORE_HOME that is a file
     elif not is_postgres(environment.url):
         Address.read(environment.url, insecure=environment.insecure)
-        if flags.fair:
-            _check_fair(environment)
     root = flags.root or environment.root
     if root is not None and not Path(root).expanduser().exists():
         option = "--root" if flags.root else "LAKESHORE_ROOT"
@@ -302,18 +329,6 @@ def _daemon_arguments(arguments: list[str], command: Any = None) -> list[str]:
             f"{option} {str(root)!r}: directory not found. Create it, or correct the path."
         )
     return arguments
-
-
-def _check_fair(environment: settings.Settings) -> None:
-    """Report a server without fair turns once, instead of in each worker."""
-    try:
-        with closing(open_plane(environment)) as plane:
-            remote = capabilities(plane).remote
-            check_fair(plane if remote is None else remote.with_timeout(_CHECK_SECONDS))
-    except NotSupported as exc:
-        raise typer.BadParameter(exc.for_command_line()) from None
-    except DispatchError:
-        pass  # the workers wait for a server that is unavailable, and report any other error
 
 
 def _select_file(address: str) -> list[str]:

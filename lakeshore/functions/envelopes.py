@@ -133,12 +133,15 @@ class Builder:
         return reference, None
 
     def _needs_owners_folder(self) -> bool:
-        """Return whether a member's function must not run from a git tree, which lacks the ignored data."""
+        """Return whether a member's function does without a git tree, which lacks the ignored data."""
         from lakeshore.shipping import standby  # only a submit to a control plane needs it
 
         assert self._plane is not None
         reference = by_reference(self._call.fn, force=True) if standby.is_needed(self._plane) else None
-        return reference is not None and plain.finds_files(reference["module"])
+        if reference is None:
+            return False
+        limits = standby.limits_of_calls(self._plane, Path(working_folder() or "/"))
+        return limits.is_in_place or plain.finds_files(reference["module"])
 
     def envelope(self, id: str, key: str | None, parent: str | None) -> Envelope:
         """Return the envelope."""

@@ -316,7 +316,12 @@ def _worker(p: Parser) -> None:
         help="give each job its GPUs to itself, among all workers of this machine that have this option",
     )
     start.add_argument(
-        "--fair", action="store_true", help="let the owners of jobs take turns; implies --detach"
+        "--share-gpus",
+        action="store_true",
+        help="with a personal token, use a GPU even while another job does",
+    )
+    start.add_argument(
+        "--fair", action="store_true", help="like --detach, since owners take turns by default"
     )
     start.add_argument("--root", metavar="P", help="directory for job files (default: current directory)")
     start.add_argument("--plane", metavar="PATH|URL", help="store or control plane to take jobs from")

@@ -419,7 +419,7 @@ class LineCommands:
                 started = kernel_workers.start(plane, options.queue, **wanted)
             if difference := kernel_workers.difference(started, kernel_workers.Options(**wanted)):
                 say([difference])
-            elif "--exclusive" not in started.kind and (
+            elif "gpus" not in started.kind and (
                 warning := member_workers.ignored_turns(started.plane, started.queue)
             ):
                 say([warning])

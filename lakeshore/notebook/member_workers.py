@@ -27,7 +27,7 @@ def are_known(plane: Plane, queue: str) -> bool:
 
 
 def ignored_turns(plane: Plane, queue: str) -> str | None:
-    """Return a warning for a member's worker without ``--exclusive``, if others here take turns."""
+    """Return a warning for a member's worker without ``--gpus``, if others here take turns."""
     if not is_personal(plane):
         return None
     others = described_workers(plane, queue)
@@ -36,5 +36,5 @@ def ignored_turns(plane: Plane, queue: str) -> str | None:
     return (
         "other workers take turns on the GPUs of this machine, but this one would use a GPU while their "
         f"jobs do. To take turns, run %lakeshore worker stop {shlex.quote(queue)}, then "
-        f"%{own_worker_command(queue, has_gpus=True)}"
+        f"%{own_worker_command(queue)}"
     )

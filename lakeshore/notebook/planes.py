@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import shlex
-from dataclasses import replace
 from pathlib import Path
 
 from lakeshore import settings
@@ -25,11 +24,11 @@ _named: dict[str, tuple[str, Plane]] = {}
 
 def open_at(where: str) -> Plane:
     """Open the plane in a file, in a directory (treated like LAKESHORE_HOME), or at a URL."""
-    environment = settings.read()
     if "://" in where:
-        return open_plane(replace(environment, url=where))
+        return open_plane(settings.read_for(where))
     from lakeshore.planes.sqlite import Dispatch
 
+    environment = settings.read()
     if where == ":memory:":
         return Dispatch(ns=environment.namespace)
     path = Path(where).expanduser().absolute()
@@ -107,8 +106,8 @@ def answers(plane: Plane) -> str | None:
         file = token_file(settings.read().home, remote.url)
         raise DispatchError(
             error._problem,
-            fix=f"Save a token for this server in the file {file} with mode 600, or set "
-            f"LAKESHORE_CLIENT_TOKEN, which takes precedence. Then run `%lakeshore plane {remote.url}` "
+            fix=f"Save a token for this server in the file {file} with mode 600, or set LAKESHORE_URL to "
+            f"this server and LAKESHORE_CLIENT_TOKEN to its token. Then run `%lakeshore plane {remote.url}` "
             "again.",
         ) from None
     return "yes"

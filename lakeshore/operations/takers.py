@@ -61,8 +61,7 @@ def _has_present(workers: list[Mapping[str, Any]]) -> bool:
 def _shared_destination(worker: DescribedWorker, queue: str) -> Destination:
     """Return a shared worker for a member, who cannot install anything there."""
     there = "" if worker.host == socket.gethostname() else f"log in to {worker.host} and "
-    start = own_worker_advice(queue, has_gpus=bool(worker.inventory.gpus))
-    advice = f"To use your own Python and packages, {there}{start}"
+    advice = f"To use your own Python and packages, {there}{own_worker_advice(queue)}"
     return Destination(f"the shared worker {worker.worker_id}", worker.inventory, lambda _: advice)
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 from lakeshore.inventory import Inventory
 from lakeshore.planes.requirements import Requirements, listed
 from lakeshore.wire.envelope import stored_envelope
 from lakeshore.wire.resumable import resumes
 
-OwnWorkers = Literal["present", "needed"]
-"""A job's option ``own_workers``. They are needed if files were left out because those workers have them."""
 OPTION: Final = "own_workers"
+"""It is ``"needed"`` if files were left out because those workers have them, and otherwise ``"present"``."""
 
 
 class Ties(NamedTuple):

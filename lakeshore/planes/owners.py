@@ -71,8 +71,7 @@ def may_change(plane: Plane, owner: str | None) -> bool:
     return ask is None or bool(ask(owner))
 
 
-def check_fair(plane: Plane) -> None:
-    """Raise `NotSupported` if a plane is the client of a server that lacks the order `FAIR`."""
-    check = getattr(plane, "check_fair_order", None)
-    if check is not None:
-        check()
+def has_members(plane: Plane) -> bool:
+    """Return whether a plane is the client of a server whose tokens may be personal ones."""
+    ask = getattr(plane, "_has_members", None)
+    return ask is not None and bool(ask())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import shutil
 from collections.abc import Mapping
 from typing import Any
 
@@ -22,15 +21,11 @@ def owner_of_worker(worker: Mapping[str, Any]) -> str | None:
     return owner if isinstance(owner, str) else None
 
 
-def own_worker_command(queue: str, *, has_gpus: bool | None = None) -> str:
-    """Return the command with which a member starts workers. By default, it is the one for this machine."""
-    if has_gpus is None:
-        has_gpus = shutil.which("nvidia-smi") is not None
-    gpus = " --gpus all --exclusive --fair" if has_gpus else ""
-    return f"lakeshore worker start {shlex.quote(queue)}{gpus} --detach"
+def own_worker_command(queue: str) -> str:
+    """Return the command with which a member starts workers, with or without GPUs."""
+    return f"lakeshore worker start {shlex.quote(queue)} --gpus all --detach"
 
 
-def own_worker_advice(queue: str, *, has_gpus: bool | None = None) -> str:
+def own_worker_advice(queue: str) -> str:
     """Return the clause that tells a member how to start workers."""
-    command = own_worker_command(queue, has_gpus=has_gpus)
-    return f"start your own workers with `{command}` (in a notebook, `%lakeshore …`)"
+    return f"start your own workers with `{own_worker_command(queue)}` (in a notebook, `%lakeshore …`)"

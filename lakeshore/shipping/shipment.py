@@ -151,8 +151,9 @@ class Shipment:
             self._limits = _Limits(MOST_FILES, MOST_BYTES, MOST_BYTES)
         self._wanted = wanted or Wanted()
         self._total_bytes = 0
+        self._lacks_unnamed = False
         self._at = time.time()
-        self._hidden = HiddenFiles(folder, excludes_any=self._is_uploaded)
+        self._hidden = HiddenFiles(folder, excludes_any=not self._is_in_place)
         search = PathSearch(folder, self._hidden, self._limits.n_files)
         self._chooser = FileChooser(search, self._wanted, history, self._is_notebook, self._is_uploaded)
         self._links: LinkChooser | None = None
@@ -167,7 +168,7 @@ class Shipment:
                 mentions.add_cell(source)
             else:
                 mentions.add_source(source)
-        if kind == "cell":
+        if kind == "cell" and not (standby and standby.is_in_place):
             mentions.add_modules(visible_loaded_modules(self._hidden))
         self._collect(mentions, has_project=kind != "function")
         if kind == "function" and self._is_uploaded and not self.manifest.is_empty:
@@ -239,6 +240,8 @@ class Shipment:
     @property
     def too_large(self) -> str:
         """The reason for leaving out a file or directory that exceeds a limit."""
+        if self._standby is not None and self._standby.is_in_place:
+            return f"no files are sent {self._standby.condition}"
         limits = self._limits
         each = ""
         if limits.file_bytes < limits.total_bytes:
@@ -323,6 +326,8 @@ class Shipment:
             if rest.files[name].size_bytes <= room_bytes:
                 room_bytes -= rest.files[name].size_bytes
                 manifest.unnamed.append(name)
+            else:
+                self._lacks_unnamed = True
         self._sizes |= {name: rest.files.pop(name).size_bytes for name in manifest.unnamed}
         manifest.listed = rest.files
         manifest.unlisted = rest.unlisted
@@ -422,9 +427,11 @@ class Shipment:
 
     def own_workers_option(self) -> FileOptions:
         """Return the job's option ``own_workers``, if it has one."""
-        has_left_files = any(left.reason == self.too_large for left in self.manifest.left.values())
-        value = None if self._standby is None else self._standby.own_workers(has_left_files=has_left_files)
-        return FileOptions() if value is None else FileOptions(own_workers=value)
+        if self._standby is None or not self._standby.has_own_workers:
+            return FileOptions()
+        reasons = {left.reason for left in self.manifest.left.values()}
+        lacks_files = self._lacks_unnamed or self.manifest.unlisted or self.too_large in reasons
+        return FileOptions(own_workers="needed" if lacks_files and self._standby.is_in_place else "present")
 
     def content(self, name: str) -> bytes:
         """Return the bytes of one of the manifest's files."""

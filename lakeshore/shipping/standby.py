@@ -22,7 +22,6 @@ from lakeshore.planes import protocol
 from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import agent_url
-from lakeshore.planes.own_jobs import OwnWorkers
 from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import machine_id
 from lakeshore.planes.workers import is_gone, local_pid
@@ -114,15 +113,14 @@ class StandbyLimits(NamedTuple):
     accounts: frozenset[Account] | None = None
     """Those of the workers, if they are known. It is None if they cannot follow links to data."""
 
-    def own_workers(self, *, has_left_files: bool) -> OwnWorkers | None:
-        """Return a job's option ``own_workers``, given whether these limits have made it leave out files."""
-        if not self.has_own_workers:
-            return None
-        return "needed" if has_left_files and self.condition == _IN_PLACE.condition else "present"
+    @property
+    def is_in_place(self) -> bool:
+        """Whether those personal workers have the files, so that none is sent."""
+        return not self.n_files
 
 
-_IN_PLACE: Final = StandbyLimits(200, 1024**2, "while your own workers are running on this machine")
-"""These files are only used if the member's workers stop, and shared workers take over."""
+_IN_PLACE: Final = StandbyLimits(0, 0, "while your own workers are running on this machine")
+"""Shared workers leave a job that lacks a file for this reason. See `lakeshore.planes.own_jobs`."""
 _UNLIKELY: Final = StandbyLimits(
     MODEST_FILES, 32 * 1024**2, "while all running workers can use your directory"
 )

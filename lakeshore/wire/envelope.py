@@ -9,6 +9,7 @@ import os
 import re
 import reprlib
 import struct
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -180,6 +181,18 @@ class Envelope:
                 return args, kwargs
         return _unlinked(self.args), _unlinked(self.kwargs)
 
+    def masked(self, load: Callable[[bytes], Any]) -> tuple[list[Any], dict[str, Any]]:
+        """Return the `shown` arguments without credentials. Raise `UnpackError` if they are damaged."""
+        args, kwargs = map(load, self.shown)
+        if not isinstance(args, list) or not isinstance(kwargs, dict):
+            raise UnpackError("the job's arguments are damaged")
+        args = list(map(_masked, self._parameters(), args))
+        return args, {name: _masked(str(name), value) for name, value in kwargs.items()}
+
+    def _parameters(self) -> Iterator[str]:
+        names = [str(name) for name in self.cfg.get("params") or ()]
+        return itertools.chain(names, (f"arg{n + 1}" for n in itertools.count(len(names))))
+
     def arguments(self) -> dict[str, Any]:
         """Return the arguments by name, for display. Unnamed ones are called ``arg1``, ``arg2`` and so on.
 
@@ -187,10 +200,8 @@ class Envelope:
         the arguments are damaged, the result is empty.
         """
         try:
-            args, kwargs = map(load_small, self.shown)
-            names = [str(name) for name in self.cfg.get("params") or ()]
-            names += [f"arg{n + 1}" for n in range(len(names), len(args))]
-            named = {**dict(zip(names, args, strict=False)), **kwargs}
+            args, kwargs = self.masked(load_small)
+            named = {**dict(zip(self._parameters(), args, strict=False)), **kwargs}
         except Exception:  # noqa: BLE001 - damaged bytes, written by another program
             return {}
         return {
@@ -205,7 +216,7 @@ class Envelope:
         Arrays, tables and other objects appear as ``…`` and are not decoded, because servers call this too.
         """
         try:
-            args, kwargs = map(load_small, self.shown)
+            args, kwargs = self.masked(load_small)
             words = [_SHORT.repr(value) for value in args]
             words += [f"{key}={_SHORT.repr(value)}" for key, value in kwargs.items()]
         except Exception:  # noqa: BLE001 - damaged bytes, written by another program
@@ -218,6 +229,15 @@ class Envelope:
         sizes = f"{len(self.args)} B args, {len(self.kwargs)} B kwargs"
         key = "" if self.key is None else f", key={self.key!r}"
         return f"<Envelope {self.id} {kind} {label}, {sizes}{key}>"
+
+
+def _masked(name: str, value: Any) -> Any:
+    from lakeshore.base import credentials  # a worker does not need its patterns
+
+    if type(value) is Pickled:
+        return Pickled(value.type, credentials.masked_text(value.text), b"")
+    is_plain = type(value) in (str, bytes, list, tuple, set, frozenset, dict)
+    return credentials.masked(name, value) if is_plain else value
 
 
 def _unlinked(data: bytes) -> bytes:

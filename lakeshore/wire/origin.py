@@ -131,9 +131,11 @@ class Origin:
 
     def title(self, call: str) -> str:
         """Return a job's title for listings. A bare name such as ``cell-3`` gets the first useful line."""
+        from lakeshore.base.credentials import masked_text  # a worker does not need its patterns
+
         body = self.source[:_SEARCHED_CHARACTERS].partition("\n")[2]
         if not call or call.endswith(")") or f"{call}(" in body:
             return call
         lines = [line for line in body.split("\n") if line.strip()]
         line = next((line for line in lines if not _TELLS_LITTLE.match(line)), lines[0] if lines else "")
-        return f"{call}: {line.strip()[:_LINE_CHARACTERS]}" if line else call
+        return f"{call}: {masked_text(line.strip())[:_LINE_CHARACTERS]}" if line else call

@@ -33,8 +33,6 @@ class Batching:
     ----------
     lease : float
         The seconds for which a claim is valid. Nothing renews the lease of a job before it starts.
-    takes_turns : bool
-        Whether owners take turns. A job that is claimed ahead would use up a turn, so there are no batches.
 
     Attributes
     ----------
@@ -46,12 +44,11 @@ class Batching:
         The seconds for which a claimed job may wait for its start.
     """
 
-    def __init__(self, lease: float, *, takes_turns: bool = False) -> None:
+    def __init__(self, lease: float) -> None:
         self.size = 1
         self.window = SHORTEST_WINDOW
         self.hold = min(LONGEST_HOLD, lease / 4)
         self._longest_window = min(LONGEST_WINDOW, lease / 16)
-        self._most = 1 if takes_turns else MOST_TOGETHER
         self._durations: list[float] = []
         self._follows_short_job = False
 
@@ -80,6 +77,6 @@ class Batching:
             self.size = max(1, self.size // 2)
         elif self.size > 1 or self._follows_short_job:
             median = sorted(durations)[len(durations) // 2]
-            fitting = math.ceil(self.window / median) if median else self._most
-            self.size = min(max(fitting, self.size // 2), 2 * self.size, self._most)
+            fitting = math.ceil(self.window / median) if median else MOST_TOGETHER
+            self.size = min(max(fitting, self.size // 2), 2 * self.size, MOST_TOGETHER)
         self._follows_short_job = latest < self.window

@@ -422,7 +422,7 @@ class Worker:
     def _work(self, slot: Slot, spawned: Spawned | None = None) -> None:
         """Run the jobs of one slot. Each runner class is imported only if it is needed."""
         if self.rules.remote is not None:
-            slot.wait_for(self._identify)
+            slot.wait_for(partial(self._identify, slot))
         if self._pool is not None:
             from lakeshore.worker.exclusive.runner import ExclusiveRunner
             from lakeshore.worker.exclusive.status import Status
@@ -442,10 +442,12 @@ class Worker:
             self.has_runner.set()
             slot.work(inline)
 
-    def _identify(self) -> None:
+    def _identify(self, slot: Slot) -> None:
         """Ask the control plane whether this is a personal worker, which may trust its owner's pickles."""
-        from lakeshore.planes import personal  # only needed with a control plane
+        from lakeshore.planes import owners, personal  # only needed with a control plane
 
+        if not self.rules.trusted and owners.has_members(self._quick_plane):
+            slot.take_turns()
         if personal.member_of(self._quick_plane) is None:
             return
         is_allowed = self.options.allow_pickled is not False

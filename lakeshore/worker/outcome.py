@@ -198,7 +198,7 @@ def user_traceback(exc: BaseException) -> str | None:
             trace = tracebacks.TracebackException.from_exception(exc, compact=True)
             _keep_user_frames(trace)
             text = "".join(trace.format())
-        text = encodable(text)
+        text = storable(text)
     except BaseException:  # noqa: BLE001 - the attributes of a user's exception may raise anything
         return None
     if len(text.encode()) > TRACEBACK_LIMIT:
@@ -256,8 +256,15 @@ def message_of(exc: BaseException) -> str:
         return f"(calling str() on the exception raised {type(error).__name__})"
 
 
+def storable(text: str) -> str:
+    """Return the text of an error without credentials, and without characters that UTF-8 lacks."""
+    from lakeshore.base.credentials import masked_text  # most jobs succeed
+
+    return masked_text(encodable(text))
+
+
 def _clean(text: str, limit: int) -> str:
-    text = encodable(text)
+    text = storable(text)
     return text if len(text) <= limit else f"{text[:limit]}… ({len(text)} characters)"
 
 

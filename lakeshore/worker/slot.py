@@ -154,7 +154,8 @@ class Slot:
         self._waiting: deque[Claimed] = deque()
         self._begun: Claimed | None = None  # set from the preparation of a job until it has finished
         self._finished: list[_Finished] = []
-        self._batching = Batching(shared.spec.lease, takes_turns=shared.spec.kind == FAIR)
+        self._batching = Batching(shared.spec.lease)
+        self._spec = shared.spec
         self._taken_at = self._began_at = 0.0
         self._start_by: dict[str, float] = {}  # when each job of a batch must start, earliest first
         self._together = False  # whether the waiting jobs were claimed as a batch
@@ -198,9 +199,14 @@ class Slot:
             if self._remote is not None:
                 self._remote.hand_back(shared.spec.queue, self.worker_id)
 
+    def take_turns(self) -> None:
+        """Replace the default order with the one in which owners take turns. Without owners, they agree."""
+        if self._spec.kind == "fifo":
+            self._spec = replace(self._spec, kind=FAIR)
+
     def _claim(self) -> None:
         """Wait for one job."""
-        shared, spec = self._shared, self._shared.spec
+        shared, spec = self._shared, self._spec
         wait = 0.0 if shared.options.once else shared.claim_wait
         began = time.monotonic()
         claim = partial(
@@ -392,6 +398,8 @@ class Slot:
     def _finish(self, finished: _Finished) -> None:
         """Add a completion to the batch. If the batch is complete or due, send it and claim more jobs."""
         shared, batching, now = self._shared, self._batching, time.monotonic()
+        if finished.claimed.owner is not None:  # the worker may use a server's store directly
+            self.take_turns()
         with self._lock:
             self._finished.append(finished)
             self._unmarked = False
@@ -406,7 +414,7 @@ class Slot:
             batching.resize()
             if took >= CLAIM_WAIT:  # a worker that is never idle also notices new packages
                 self._inventory.update()
-            self._send(release=is_blocking, next=shared.spec)
+            self._send(release=is_blocking, next=self._spec)
 
     def flush_due(self) -> None:
         """Send the completions that are due while a job is running. The flusher calls this."""

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from lakeshore.worker.launch import Daemon
 
 START: Final = ["-m", "lakeshore.cli", "worker", "start", "--detached"]
-_CHOICES: Final = ("--gpus=", "--gpus-per-worker=", "--exclusive", "--fair", "--workers=")
+_CHOICES: Final = ("--gpus=", "--gpus-per-worker=", "--exclusive", "--share-gpus", "--fair", "--workers=")
 
 
 class Sharing(NamedTuple):
@@ -18,6 +18,7 @@ class Sharing(NamedTuple):
     gpus: str | None = None
     gpus_per_worker: int | None = None
     exclusive: bool = False
+    share_gpus: bool = False
     fair: bool = False
     workers: int | None = None
 

@@ -18,6 +18,7 @@ from lakeshore.analysis.parsing import WORD
 from lakeshore.base import panics
 from lakeshore.base.patching import Patches, RunCode
 from lakeshore.cells import generators
+from lakeshore.cells.clients.credentials import noting_passwords
 from lakeshore.cells.resume.process.user_code import Code, UserCode
 from lakeshore.cells.settings import arguments
 from lakeshore.functions.project import module_origins
@@ -105,6 +106,7 @@ class LightRecord:
         self._is_on = True
         patches = self._restore.enter_context(Patches())
         patches.add(lambda: self._shell, "run_code", self._recorded)
+        patches.add(lambda: getattr(self._shell, "kernel", None), "_input_request", noting_passwords)
         self._restore.enter_context(wrapped_calls.instead_of_hook())
         self._restore.callback(arguments.start_recording())
 

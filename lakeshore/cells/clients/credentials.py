@@ -12,11 +12,11 @@ import pickle
 import re
 import sys
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.credentials import SCHEMES, is_possible_credential
+from lakeshore.base.credentials import SCHEMES, SHORTEST_SECRET, is_possible_credential, own_secrets
 from lakeshore.cells.clients import kinds, search
 from lakeshore.cells.clients.search import COOKIE, DISTINCT_LENGTH
 from lakeshore.cells.pickling.table import Table
@@ -54,7 +54,7 @@ class _Memory:
     stored : set of str
         The credentials that the store has anyway, because they are in a job's code or variables.
     keys : set of str
-        Those that `shared_keys` has recognized. A later parcel may have one without its telling name.
+        Those that were typed or recognized. A later parcel may have one without its name or its variable.
     code : list of str or None
         In a job, the texts of the cells that are stored with it.
     """
@@ -139,7 +139,8 @@ class Hidden:
         self._pattern = re.compile(f"({'|'.join(anywhere) or '(?!)'})")
 
     def _is_distinct(self, text: str) -> bool:
-        return len(text) >= DISTINCT_LENGTH or (text in self._keys and search.is_key("password", text))
+        is_key = text in memory.keys or (text in self._keys and search.is_key("password", text))
+        return is_key or len(text) >= DISTINCT_LENGTH
 
     def __bool__(self) -> bool:
         return bool(self.references or self._stored)
@@ -189,23 +190,41 @@ def digest_of(text: str) -> str:
     return environment.slow_digest(HANDED_OVER, text).hex()
 
 
-def shared_keys(probes: Mapping[str, Any]) -> dict[str, str | None]:
-    """Return the `keys` of `Hidden` between a notebook and a job on the same machine."""
-    keys = search.keys_in(probes) | {
-        text for text, each in memory.received.items() if each.label == KEY and text != _marker(each)
-    }
-    if memory.code is not None:  # the notebook only has those that it has handed over
-        keys.intersection_update(memory.texts.values())
-    memory.keys |= keys
-    variables = search.private_environment() if memory.keys else {}
+def keys_for(table: Table, probes: Mapping[str, Any]) -> dict[str, str | None]:
+    """Return the `keys` of `Hidden` for what a job stores, or what a notebook sends to a job beside it."""
+    is_in_job = memory.code is not None
+    if not (is_in_job or table.shares_files):
+        return {}
+    if table.shares_files:
+        keys = search.keys_in(probes) | {
+            text for text, each in memory.received.items() if each.label == KEY and text != _marker(each)
+        }
+        # Of a job's other keys, the notebook only has those that it has handed over.
+        memory.keys |= keys.intersection(memory.texts.values()) if is_in_job else keys
+    memory.keys.update(own_secrets())
+    variables = {value: name for name, value in os.environ.items()} if memory.keys else {}
     return {text: variables.get(text) for text in memory.keys}
 
 
-def resolve(replacement: bytearray) -> str | bytes:
-    """Return the text that `Hidden.replace` has replaced."""
+def noting_passwords(request: Callable[..., str]) -> Callable[..., str]:
+    """Return a replacement for a kernel's ``_input_request``, which counts a hidden reply as a key."""
+
+    def ask(*args: Any, **kwargs: Any) -> str:
+        reply = request(*args, **kwargs)
+        if kwargs.get("password") and len(reply.strip()) >= SHORTEST_SECRET:
+            memory.keys.add(reply.strip())
+        return reply
+
+    return ask
+
+
+def resolve(replacement: bytearray, *, needs_keys: bool = False) -> str | bytes:
+    """Return the text that `Hidden.replace` has replaced. A job that resumes `needs_keys`."""
     pieces, stored, is_bytes, is_required = json.loads(replacement)
     memory.stored.update(stored)
-    pieces[1::2] = [_text_of(Reference(*each), is_required=is_required) for each in pieces[1::2]]
+    references = [Reference(*each) for each in pieces[1::2]]
+    is_required |= needs_keys and any(each.label == KEY for each in references)
+    pieces[1::2] = [_text_of(each, is_required=is_required) for each in references]
     text = "".join(pieces)
     return text.encode(errors="surrogateescape") if is_bytes else text
 
@@ -240,6 +259,7 @@ def take_from_environment() -> None:
     for name in [name for name in os.environ if name.startswith(HANDED_OVER)]:
         digest = name.removeprefix(HANDED_OVER).removesuffix(environment.OF_VARIABLE)
         memory.texts[digest] = os.environ.pop(name)
+    memory.keys.update(own_secrets())  # the job may remove their variables
 
 
 def keep_for_next_attempt(job: str) -> None:

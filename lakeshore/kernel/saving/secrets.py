@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
-from lakeshore.base.credentials import is_certain_credential, is_possible_credential, suggests_credential
+from lakeshore.base.credentials import SHORTEST_SECRET, secrets_among
 from lakeshore.cells.clients import credentials, search
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.settings import environment
@@ -19,8 +19,6 @@ from lakeshore.kernel.options import NAMED_VARIABLES
 from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.tracking import accesses
 
-_DISTINCT_LENGTH: Final = 6
-"""A shorter text occurs by chance, so it only counts as a whole string."""
 _WINDOW_BYTES: Final = 4 << 20
 _MOST_BYTES: Final = 32 * 1024
 _MOST_FILES: Final = 100
@@ -62,18 +60,9 @@ class Secrets:
         return reply
 
     def read_environment(self) -> None:
-        """Add the credentials. A mistake costs a variable, so a merely possible one needs more evidence."""
+        """Add the credentials."""
         self._texts |= self.files.certain
-        for name, value in environment.changes({}, ()).items():
-            if not value or len(value) < _DISTINCT_LENGTH or value.startswith(("/", "~", ".")):
-                continue
-            is_opaque = is_possible_credential("", value)
-            is_word = value.isalpha() and not is_opaque  # a word also occurs by chance
-            is_chosen = value != self._inherited.get(name) and not is_word
-            has_evidence = name in self._sent or (suggests_credential(name) and (is_chosen or is_opaque))
-            is_certain = is_certain_credential(name, value) and not is_word
-            if is_certain or (has_evidence and is_possible_credential(name, value)):
-                self._texts.add(value)
+        self._texts |= secrets_among(environment.changes({}, ()), self._inherited, self._sent)
 
     def recoverable(self, clients: list[Any], probes: Mapping[str, Any]) -> dict[str, str | None]:
         """Return the credentials that the next process finds, each with its variable or None for a file."""
@@ -100,7 +89,7 @@ class Secrets:
     def redacted(self, text: str) -> str:
         """Return a text without the secrets."""
         for secret in self._texts:
-            if len(secret) >= _DISTINCT_LENGTH or text == secret:
+            if len(secret) >= SHORTEST_SECRET or text == secret:
                 text = text.replace(secret, "***")
         return text
 
@@ -121,7 +110,7 @@ class Secrets:
 
 def _pattern_of(secret: str) -> bytes:
     data = secret.encode(errors="surrogatepass")
-    if len(secret) >= _DISTINCT_LENGTH:
+    if len(secret) >= SHORTEST_SECRET:
         return data
     return pickle.SHORT_BINUNICODE + bytes([len(data)]) + data + pickle.MEMOIZE
 

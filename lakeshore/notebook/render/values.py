@@ -311,12 +311,10 @@ def call_shown(data: bytes | None) -> str:
         if len(data or b"") > CALL_BYTES:
             data = outline(data or b"")
         envelope = wire.Envelope.from_bytes(data or b"")
-        args, kwargs = map(wire.unpack, envelope.shown)
+        args, kwargs = envelope.masked(wire.unpack)
     except LakeshoreError:
         return ""
     name = envelope.name.rpartition("<locals>.")[2]
-    if not isinstance(args, list) or not isinstance(kwargs, dict):
-        return name
     words = [_argument(value) for value in args]
     words += [f"{clip(str(key), 40)}={_argument(value)}" for key, value in kwargs.items()]
     return f"{name}({', '.join(words)})" if words else name

@@ -153,13 +153,6 @@ def _check_host(text: str, host: str) -> None:
         )
 
 
-def origin(url: str) -> tuple[str, str, int | None]:
-    """Return the scheme, host and port of a URL, which decide whether a token may be sent to it."""
-    parts = urlsplit(url.strip())
-    standard = {"http": 80, "https": 443}.get(parts.scheme)
-    return parts.scheme, parts.hostname or "", parts.port or standard
-
-
 def is_loopback(host: str) -> bool:
     """Return whether a host name or IP address refers to this machine's loopback interface."""
     if host == "localhost" or host.endswith(".localhost"):

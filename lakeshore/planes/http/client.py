@@ -526,6 +526,8 @@ class HttpClient:
                 "Use a token with the required role and namespace: set LAKESHORE_CLIENT_TOKEN, or "
                 "{pass_token}."
             )
+            if not self.secret.source:
+                fix += " That variable is not sent while LAKESHORE_URL names another server."
             if status == 401 and "IPython" in sys.modules:
                 fix += (
                     f" A running kernel reads the variable again only when you run `%lakeshore plane {url}`. "

@@ -14,15 +14,13 @@ import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any, Final, cast
+from typing import IO, Any, Final
 from urllib.parse import urlencode, urlsplit
 
 from lakeshore.base import text
 from lakeshore.base.locks import Lock
 from lakeshore.base.retry import Backoff, retry
 from lakeshore.errors import DispatchError, NotSupported, PlaneUnavailable
-from lakeshore.planes.contract import Plane
-from lakeshore.planes.hosted import host_of
 from lakeshore.planes.http.client import HttpClient, RetryableError
 from lakeshore.planes.http.connection import (
     ConnectionFailure,
@@ -32,7 +30,6 @@ from lakeshore.planes.http.connection import (
     media_type,
     run,
 )
-from lakeshore.planes.owners import user_of
 from lakeshore.planes.protocol import (
     FILE,
     FOLDER,
@@ -131,9 +128,7 @@ class FileTransfers:
         repository = Repository.find(folder)
         if repository is None:
             return None
-        plane = cast(Plane, self)
-        if host_of(plane).placement() is not None or user_of(plane) is not None:
-            repository.apply_exclusions(Path.cwd())
+        repository.apply_exclusions(Path.cwd())
         if self._pushed.pid != os.getpid():  # a lock may have been held during the fork
             self._pushed = _PushedTrees()
         pushed_trees = self._pushed
@@ -145,8 +140,7 @@ class FileTransfers:
             with shipped(repository) as shipment:
                 stored = before is not None and before[1].stamp["digest"] == shipment.stamp["digest"]
                 if not stored:
-                    if repository.has_exclusions:
-                        _announce(repository.top, shipment)
+                    _announce(repository.top, shipment)
                     self._store(shipment)
                 pushed = Pushed(repository.top, shipment.stamp, shipment.paths, shipment.notes)
             pushed_trees.trees[repository.top] = (state, pushed)

@@ -37,7 +37,7 @@ from lakeshore.planes.contract import (
     check_whole,
 )
 from lakeshore.planes.hosted import HostedPlane
-from lakeshore.planes.http.access import Address, Secret, origin, stored_token
+from lakeshore.planes.http.access import Address, Secret, stored_token
 from lakeshore.planes.http.base import FrameCounters, HttpBase
 from lakeshore.planes.http.client import HttpClient
 from lakeshore.planes.http.connection import AsyncTransport, HttpxConnection, Tunnel, run
@@ -509,14 +509,8 @@ class AsyncWaits:
 
 def _token_for(url: str) -> str | None:
     """Return this process's token for a control plane."""
-    environment = settings.read()
-    applies = environment.token is not None
-    if applies and environment.url is not None:
-        try:
-            applies = origin(environment.url) == origin(url)
-        except ValueError:
-            applies = False  # an invalid URL matches nothing
-    return environment.token if applies else stored_token(environment.home, url)
+    environment = settings.read_for(url)
+    return environment.token or stored_token(environment.home, url)
 
 
 class RemoteContent(ContentStore):

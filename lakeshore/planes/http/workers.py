@@ -20,7 +20,7 @@ from lakeshore.planes.holders import Holder
 from lakeshore.planes.http.base import HttpBase, LegacyProtocol, poll_pause
 from lakeshore.planes.http.client import RetryableError, state_request
 from lakeshore.planes.http.connection import HttpxConnection, Transport, run
-from lakeshore.planes.owners import FAIR, OwnerCount
+from lakeshore.planes.owners import OwnerCount
 from lakeshore.planes.protocol import HOLD_SECONDS, Route
 from lakeshore.planes.workers import DescribedWorker
 from lakeshore.states import State
@@ -59,14 +59,8 @@ class HttpOwners(HttpBase):
     def _member_name(self) -> str | None:
         return None if self._may_change(None) else self.token_user()
 
-    def check_fair_order(self) -> None:
-        """Raise `NotSupported` if the server lacks the claim order "fair"."""
-        if not self._ask_caller().knows_owners:
-            _callers.pop(self._client.connection, None)  # the server may be upgraded before the next try
-            raise NotSupported(
-                f"the control plane at {self._client.address.url} does not support fair claims. Upgrade it, "
-                "or start the worker without --fair."
-            )
+    def _has_members(self) -> bool:
+        return bool(self._client.secret.source) and self._ask_caller().knows_owners
 
     @contextlib.contextmanager
     def pruning_only(self, owner: str | None) -> Iterator[Self]:
@@ -115,8 +109,6 @@ class HttpWorkers(HttpOwners):
     """The inventory of each worker, and the monotonic time at which to send it again."""
 
     def _claim_many(self, spec: ClaimSpec, worker_id: str, n: int, wait: float) -> list[Claimed]:
-        if spec.kind == FAIR:
-            self.check_fair_order()
         return run(self._wait_for_claims(self._client.blocking, spec, worker_id, n, wait))
 
     async def _wait_for_claims(

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, Self
@@ -244,13 +245,16 @@ class Store(
         """
         self._note_presence(tx, worker_id, spec.queue)
         params = self._new_claim(spec, worker_id, after)
-        newest = _NEWEST_FIRST.get(spec.kind)
         is_batch = n > 1 and after is not None
+        if is_batch and spec.kind == FAIR and not tx.rows("owner_heads", params):  # nobody waits for a turn
+            spec = replace(spec, kind="fifo")
+            params["kind"] = spec.kind
+        newest = _NEWEST_FIRST.get(spec.kind)
         marked = {**params, "after": f"{BATCHED}{after}"} if is_batch else params
         ready = None
         if spec.kind == FAIR:
             tx.lock_turns(params)
-            if n == 1 or is_batch:  # a batch would take the turns of owners who submit in the meantime
+            if n == 1 or is_batch:  # a batch would take the turns of other owners
                 ready = self._claim_in_turn(tx, params)
         elif newest is not None and self._takes_first(tx, params, n):
             ready = self._claim_ready(tx, marked, n, newest=newest)

@@ -22,7 +22,7 @@ from lakeshore.analysis.modules import PACKAGE_FOLDERS
 from lakeshore.base.file_version import FileVersion
 from lakeshore.base.text import some
 from lakeshore.errors import TransportError
-from lakeshore.shipping.credentials import is_credential
+from lakeshore.shipping.credentials import may_be_credential
 from lakeshore.shipping.hidden import CLUTTER, INCLUDE_FILE, HiddenFiles, how_to_send
 
 TREE_BYTES: Final = 256 * 1024 * 1024
@@ -65,16 +65,11 @@ class Repository:
 
     def __init__(self, top: Path) -> None:
         self.top = top
-        self._excluding: list[Path] = []
+        self._excluding = [top]
 
     def apply_exclusions(self, folder: Path) -> None:
-        """Leave out what `INCLUDE_FILE` excludes, at the top or in the directory that a job is from."""
+        """Also leave out what the `INCLUDE_FILE` in the directory that a job is from excludes."""
         self._excluding = sorted({self.top, folder})
-
-    @property
-    def has_exclusions(self) -> bool:
-        """Whether exclusions apply. The files that such a job names are sent separately."""
-        return bool(self._excluding)
 
     def excluded_among(self, names: list[bytes]) -> set[bytes]:
         """Return those of the work tree's paths that are excluded."""
@@ -122,8 +117,7 @@ class Repository:
         head = _run(self.top, ["rev-parse", "-q", "--verify", "HEAD"], {}, check=False).stdout
         files = _run(self.top, ["ls-files", "-z", "-v", "-c", "-o", "-m", "--exclude-standard"], {}).stdout
         changed = {row[2:] for row in _split(files) if not row.startswith(b"H ")}
-        changed.add(INCLUDE_FILE.encode())  # it counts even if git ignores it
-        changed.update(os.fsencode(folder / INCLUDE_FILE) for folder in self._excluding)
+        changed.update(os.fsencode(folder / INCLUDE_FILE) for folder in self._excluding)  # even if ignored
         staged = _run(self.top, ["diff-index", "--cached", "-z", "HEAD"], {}, check=False).stdout
         return head, staged, tuple((name, _stamp(self.top, name)) for name in sorted(changed))
 
@@ -218,10 +212,10 @@ class _StagedTree:
         new = self._without_hidden([name for name in new if not name.endswith(b"/")])
         modified = _split(self._git("ls-files", "-z", "-m").stdout)
         excluded = self._repository.excluded_among([*new, *(row[2:] for row in indexed)])
-        if self._repository.has_exclusions:
-            credentials = [name for name in new if is_credential(os.fsdecode(name))]
-            self._note(credentials, "named like a credential, and not tracked by git")
-            excluded.update(credentials)
+        data = (name for name in new if not name.endswith(b".py"))  # the job may import `auth`
+        credentials = [name for name in data if may_be_credential(os.fsdecode(name))]
+        self._note(credentials, "named like a credential, and not tracked by git")
+        excluded.update(credentials)
         if excluded:
             self._git("update-index", "-z", "--force-remove", "--stdin", input=b"\0".join([*excluded, b""]))
         names = [name for name in dict.fromkeys((*new, *modified)) if name not in excluded]
@@ -422,13 +416,16 @@ def shipped(repository: Repository) -> Iterator[PackedTree]:
 
 
 def ignored_among(folder: Path, names: list[str]) -> set[str]:
-    """Return those of the relative paths that git ignores. If git cannot tell, that is all of them."""
+    """Return those of the relative paths that git or `IGNORE_FILE` ignores, or all if git fails."""
     if not names or not any(os.path.lexists(path / ".git") for path in (folder, *folder.parents)):
         return set()
     # Unlike `git check-ignore`, this accepts a tree that has submodules and links to directories.
     listing = ["ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"]
     try:
         ignored = set(map(os.fsdecode, _split(_run(folder, listing, {}).stdout)))
+        if any(os.path.lexists(path / IGNORE_FILE) for path in (folder, *folder.parents)):
+            listing = ["ls-files", "-z", "-c", "-o", "-i", f"--exclude-per-directory={IGNORE_FILE}"]
+            ignored.update(map(os.fsdecode, _split(_run(folder, listing, {}).stdout)))
     except (OSError, CodeUnavailable):
         return set(names)
     folders = tuple(name for name in ignored if name.endswith("/"))

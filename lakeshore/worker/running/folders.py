@@ -55,9 +55,9 @@ class Folders:
         has_owner = state.claimed.owner is not None and state.envelope.fn.get("kind") != NOTICE
         if not has_owner or sys.platform == "win32" or state.rules.is_personal:
             return self._call_anywhere()
-        from lakeshore.worker.running.shared_account import call_explaining  # most jobs have no owner
+        from lakeshore.worker.running.shared_account import call_as_owner  # most jobs have no owner
 
-        return call_explaining(state, self._call_anywhere)
+        return call_as_owner(state, self._call_anywhere)
 
     def _call_anywhere(self) -> Done | Failed:
         remote = self._state.rules.remote

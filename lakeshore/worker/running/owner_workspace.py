@@ -204,7 +204,8 @@ class StrayFiles:
     def __init__(self, folder: str, root: Path, code: Path | None, note: Callable[[str], object]) -> None:
         home = os.path.join(os.path.expanduser("~"), "")  # noqa: PTH111, PTH118 - they raise no error
         self._home = None if f"{folder}{os.sep}".startswith(home) else home  # a member's own worker
-        self._ours = (f"{settings.read().home.resolve()}{os.sep}", f"{root}{os.sep}")
+        ours = (f"{settings.read().home.resolve()}{os.sep}", f"{root}{os.sep}")
+        self._ours = tuple(each for each in ours if each.startswith(home))
         self._code = None if code is None else f"{code}{os.sep}"
         self._note = note
         self._in_home: set[str] = set()
@@ -231,15 +232,14 @@ class StrayFiles:
             self._in_code.add(path.removeprefix(self._code))
         elif self._home is not None and path.startswith(self._home) and not path.startswith(self._ours):
             name = path.removeprefix(self._home)
-            if not is_hidden(name):  # libraries keep their caches there, and `shared_account` names the rest
+            if not is_hidden(name):  # libraries keep their caches and logins there
                 self._in_home.add(f"~/{name}")
 
     def _explain(self) -> None:
         if self._in_home:
             self._note(
-                f"the job wrote {some(sorted(self._in_home))} in the home directory of the worker's account. "
-                "The jobs of all owners share that directory, and its files do not come back. Use a path "
-                "within your project instead"
+                f"the job wrote {some(sorted(self._in_home))} in your home directory on the worker, whose "
+                "files do not come back. Use a path within your project instead"
             )
         if self._in_code:
             self._note(

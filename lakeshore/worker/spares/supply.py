@@ -169,7 +169,8 @@ class Supply:
 
     def _adopt(self, plan: Plan, at: float | None = None) -> None:
         self._planned_at = at or time.time()
-        libraries = plan.libraries if self._takes_libraries else []
+        has_other_home = self._owner is not None and not self._rules.is_personal  # an import may read it
+        libraries = plan.libraries if self._takes_libraries and not has_other_home else []
         conditions = plan.conditions if libraries else _NOTHING.conditions
         if plan.modules or (conditions, libraries) != self._plan[:2]:
             modules = dict.fromkeys([*libraries, *hooks.large_modules(), *plan.modules, *self._plan.modules])

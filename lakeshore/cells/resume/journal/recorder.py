@@ -332,7 +332,7 @@ class Credentials:
     def for_result(self) -> credentials.Hidden | None:
         """Return what to hide in the next result."""
         clients = list(kinds.known.values())
-        if list(map(id, clients)) != [id(each()) for each in self._clients]:
+        if self._always_hidden is None or list(map(id, clients)) != [id(each()) for each in self._clients]:
             self._search(clients)
         texts = self._texts()
         self._always_hidden = texts if self._always_hidden is None else self._always_hidden & texts
@@ -350,7 +350,8 @@ class Credentials:
     def _search(self, clients: list[Any]) -> None:
         self._clients = list(map(weakref.ref, clients))
         code = credentials.memory.code or ()
-        self._hidden = credentials.Hidden(clients, self._table, code) if clients else None
+        keys = credentials.keys_for(self._table, {})
+        self._hidden = credentials.Hidden(clients, self._table, code, keys=keys) if clients or keys else None
 
     def _texts(self) -> set[str]:
         return set() if self._hidden is None else set(self._hidden.references)
@@ -385,7 +386,7 @@ class _Loader(Unpickler):
         if isinstance(reference, str):
             return rebuild.constant(reference)
         if isinstance(reference, bytearray):
-            return credentials.resolve(reference)
+            return credentials.resolve(reference, needs_keys=True)
         if isinstance(reference, int):
             return self._table.objects[reference]
         place, index = reference
