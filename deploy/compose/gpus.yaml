@@ -21,7 +21,6 @@ services:
       - --allow-pickled
       - --gpus=all
       - --exclusive
-      - --fair
     volumes: ["worker:/var/lib/lakeshore"] # checkpoints and downloaded models outlive the container
     ulimits:
       memlock: {soft: -1, hard: -1} # for NCCL

@@ -418,7 +418,6 @@ class Packer:
         return credentials.memory.code
 
     def _find_credentials(self) -> credentials.Hidden | None:
-        has_requests = any(probe.has_requests for probe in self.probes.values())
         names = list(filter(self.clients_in, self.probes))
         for name in names:
             search.remember_owners(obj for index, obj in self.probes[name].seen.values() if index)
@@ -428,9 +427,9 @@ class Packer:
             clients = [client for client in clients if id(client) in self._table.numbers]
             clients += [client for name in names for client in self.clients_in(name)]
         keys = self._keys(clients)
-        if not (keys or has_requests or kinds.known or credentials.memory.received):
+        if not (keys or kinds.known or credentials.memory.received):
             return None
-        return credentials.Hidden(clients, self._table, code, has_requests=has_requests, keys=keys)
+        return credentials.Hidden(clients, self._table, code, keys=keys)
 
     def _keys(self, clients: list[Any]) -> Mapping[str, str | None]:
         """Return the `keys` of `Hidden`."""

@@ -41,8 +41,8 @@ def detach(sharing: Sharing, arguments: Sequence[str], typed: Sequence[str]) -> 
         If the workers exit, or other detached workers are running for the queue.
     """
     flags, environment, _ = daemon.parse(arguments)
-    wanted = sharing._replace(fair=flags.fair).flags()
-    words = [*wanted, *(word for word in arguments if word != "--fair")]
+    wanted = sharing.flags()
+    words = [*wanted, *arguments]
     stop = shlex.join(["lakeshore", "worker", "stop", flags.queue, *_plane_options(typed)])
     if flags.file is None:
         plane = open_plane(environment)

@@ -107,9 +107,7 @@ def start(
             "A job with N ranks gets N of the GPUs in --gpus. With a personal token, this is the default.",
         ),
     ] = False,
-    share_gpus: Annotated[
-        bool, Option("--share-gpus", help="With a personal token, use a GPU even while another job does.")
-    ] = False,
+    share_gpus: Annotated[bool, Option("--share-gpus", help="With a personal token, lock no GPUs.")] = False,
     detach: Annotated[
         bool, Option("--detach", help="Run the workers in the background, also after you have logged out.")
     ] = False,

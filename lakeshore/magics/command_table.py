@@ -315,14 +315,8 @@ def _worker(p: Parser) -> None:
         action="store_true",
         help="give each job its GPUs to itself, among all workers of this machine that have this option",
     )
-    start.add_argument(
-        "--share-gpus",
-        action="store_true",
-        help="with a personal token, use a GPU even while another job does",
-    )
-    start.add_argument(
-        "--fair", action="store_true", help="like --detach, since owners take turns by default"
-    )
+    start.add_argument("--share-gpus", action="store_true", help="with a personal token, lock no GPUs")
+    start.add_argument("--fair", dest="detach", action="store_true", help="the same as --detach")
     start.add_argument("--root", metavar="P", help="directory for job files (default: current directory)")
     start.add_argument("--plane", metavar="PATH|URL", help="store or control plane to take jobs from")
     start.add_argument(

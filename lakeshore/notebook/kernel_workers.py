@@ -69,7 +69,7 @@ class Options:
         The number of jobs that run concurrently, each in a process. It implies `process` or `detach`.
     root : str, optional
         The root directory of `run.write` and `run.read`. Defaults to the working directory.
-    gpus, gpus_per_worker, exclusive, share_gpus, fair
+    gpus, gpus_per_worker, exclusive, share_gpus
         The options of ``lakeshore worker start`` with these names. Each of them implies `detach`.
     """
 
@@ -83,7 +83,6 @@ class Options:
     gpus_per_worker: int | None = None
     exclusive: bool = False
     share_gpus: bool = False
-    fair: bool = False
 
     def __post_init__(self) -> None:
         if self.workers is not None and self.threads > 1:
@@ -97,7 +96,7 @@ class Options:
     @property
     def sharing(self) -> list[str]:
         """The flags for a supervisor of several workers, or none if the options do not need one."""
-        sharing = Sharing(self.gpus, self.gpus_per_worker, self.exclusive, self.share_gpus, self.fair)
+        sharing = Sharing(self.gpus, self.gpus_per_worker, self.exclusive, self.share_gpus)
         n_workers = None if self.workers == 1 else self.workers
         return sharing._replace(workers=n_workers).flags() if any(sharing) else []
 

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from lakeshore.worker.launch import Daemon
 
 START: Final = ["-m", "lakeshore.cli", "worker", "start", "--detached"]
-_CHOICES: Final = ("--gpus=", "--gpus-per-worker=", "--exclusive", "--share-gpus", "--fair", "--workers=")
+_CHOICES: Final = ("--gpus=", "--gpus-per-worker=", "--exclusive", "--share-gpus", "--workers=")
 
 
 class Sharing(NamedTuple):
@@ -19,7 +19,6 @@ class Sharing(NamedTuple):
     gpus_per_worker: int | None = None
     exclusive: bool = False
     share_gpus: bool = False
-    fair: bool = False
     workers: int | None = None
 
     def flags(self) -> list[str]:

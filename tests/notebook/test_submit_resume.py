@@ -9,6 +9,7 @@ from support.job_curves import curves_of
 from support.long_form import LONG
 from support.resumed_calls import DIRECTLY, assert_same_despite_kills, notes_of, queue_of, same_as_direct
 from support.resuming import ALWAYS, CRASH, WAIT_UNSAVED, times_run
+from support.stored_texts import assert_not_stored
 from support.submitting import Submitter
 from support.waiting import wait_until
 
@@ -514,3 +515,27 @@ def train():
         notebook, "train()", set_up="shutil.rmtree('runs', ignore_errors=True)", flags="--retries 1"
     )
     assert times_run(notebook, 0) == 1
+
+
+def test_a_resumed_job_gets_its_credentials_again_and_nothing_stores_or_shows_them(notebook):
+    function = """
+os.environ.update(HF_TOKEN="hf_" + "hush1" * 5, DB_PASSWORD="hush" + "-2")
+os.environ["DB"] = "pg://me:" + "hush3" * 2 + "@db"
+state = {}
+def train(key):
+    token, login = os.environ["HF_TOKEN"], [f"me:{os.environ['DB_PASSWORD']}", os.environ["DB"]]
+    state["header"] = f"Bearer {token}"
+    for step in range(4):
+        reached(step, 2)
+    return token == key, len(login[0]), login[1] == os.environ["DB"], typed.startswith("open")
+"""
+    notebook.enter({})
+    notebook.kernel.run("import getpass; typed = getpass.getpass()", answer="opensesame")
+    same_as_direct(notebook, "train(os.environ['HF_TOKEN'])", set_up=function)
+    assert times_run(notebook, 0) == 1
+    fail = "def ask(key): raise OSError(f'403 for url: /v1?key={key}')\njob = ask(os.environ['HF_TOKEN'])"
+    shown = notebook.kernel.run(f"%%lakeshore submit {notebook.queue} --wait --text\n{fail}").text
+    assert "403 for url" in shown and "hush1" not in shown
+    notebook.ok("del os.environ['HF_TOKEN'], os.environ['DB_PASSWORD'], os.environ['DB']")
+    secrets = "hush1hush1", "hush-2", "hush3hush3", "opensesame"
+    assert_not_stored(notebook.root / "home", *secrets, control="403 for url")

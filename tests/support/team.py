@@ -102,7 +102,7 @@ class Lab:
         }
 
     def workers(self, *options, queue="gpu"):
-        options += ("--fair", "--exclusive") if "--gpus" in options else ("--fair",)
+        options += ("--exclusive",) if "--gpus" in options else ()
         return self.start(
             "service", "worker", "start", "--queue", queue, "--allow-pickled", "--grace", "1", *options
         )

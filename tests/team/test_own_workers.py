@@ -4,18 +4,23 @@ import contextlib
 import os
 import random
 import re
+import subprocess
 import sys
 from collections import Counter
 
 import psutil
 import pytest
 from support.gpu_jobs import PATIENCE, Jobs
+from support.stored_texts import assert_not_stored
 from support.waiting import wait_until
 
-from lakeshore import thunk
+from lakeshore import Dispatch, SyncQueue, run_worker, thunk
+from lakeshore.operations.mismatch import described_workers
+from lakeshore.planes.own_jobs import Ties
+from lakeshore.wire import Envelope
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs Linux"), pytest.mark.timeout(600)]
-SHARING = ("--gpus", "0,1", "--exclusive", "--fair")
+SHARING = ("--gpus", "0,1")
 TRAIN = """%%lakeshore submit gpu -q
 def train():
     Path("model.txt").write_text(str(len(Path("data.bin").read_bytes())))
@@ -55,6 +60,7 @@ def test_a_notebook_starts_workers_whose_jobs_run_in_place(lab, stops):
     wait_until(lambda: len(lab.plane("bob").workers()) == 2, PATIENCE)
     home = lab.home("alice")
     (home / "data.bin").write_bytes(os.urandom(20_000_000))
+    (home / "patients.csv").write_text("made-up illness")
     alice = lab.notebook("alice")
     alice.ok("from pathlib import Path; import lakeshore; q = lakeshore.SyncQueue('gpu')")
     start = f"%lakeshore worker start gpu {' '.join(SHARING)}"
@@ -71,6 +77,7 @@ def test_a_notebook_starts_workers_whose_jobs_run_in_place(lab, stops):
         "/part"
     )
     assert bytes_in(lab.home("server")) < 10_000_000
+    assert_not_stored(lab.home("server"), "made-up illness", control="def train")
     assert not [*home.rglob("*owners*"), *lab.home("service").rglob("*owners*")]
     assert "alice" in lab.shell("bob", "workers").stdout
     wait_until(lambda: re.search(r"running +3\b", alice.run("%lakeshore worker status").text), PATIENCE)
@@ -91,6 +98,51 @@ def test_a_notebook_starts_workers_whose_jobs_run_in_place(lab, stops):
     later = lab.queue("alice").submit(thunk(lambda: os.environ["USER"]))
     assert lab.queue("alice").result(later, timeout=PATIENCE) == "service"
     assert "take turns" in alice.run("%lakeshore worker start gpu").text
+
+
+def test_the_members_command_works_without_a_gpu_and_uploads_no_git_tree(lab, stops):
+    (lab.root / "nvidia-smi").write_text("#!/bin/sh\nexit 9\n")
+    home = lab.home("alice")
+    (home / "fitting.py").write_text("def fit():\n    return open('config.json').read().split()[0]\n")
+    (home / "config.json").write_text("made-up settings")
+    subprocess.run(["git", "init", "-q"], cwd=home, check=True)
+    alice = lab.notebook("alice")
+    alice.ok(
+        "import fitting, lakeshore; q = lakeshore.SyncQueue('gpu')", "%lakeshore worker start gpu --gpus all"
+    )
+    job = alice.literal("str(q.submit(lakeshore.thunk(fitting.fit)))")
+    assert lab.queue("alice").result(job, timeout=PATIENCE) == "made-up"
+    envelope = lab.plane("alice").envelope(job)
+    assert "code" not in Envelope.from_bytes(envelope).cfg
+    assert Ties.in_envelope(envelope).reason == "its files were not sent with it"
+    assert_not_stored(lab.home("server"), "made-up settings", control="config.json")
+
+
+def test_a_member_locks_gpus_unless_they_are_to_be_shared(lab):
+    lab.start("alice", "worker", "start", "locked", "--gpus", "0")
+    lab.start("alice", "worker", "start", "shared", "--gpus", "1", "--share-gpus")
+    plane = lab.plane("alice")
+    for queue in ("locked", "shared"):
+        wait_until(lambda queue=queue: described_workers(plane, queue), PATIENCE)
+        assert described_workers(plane, queue)[0].inventory.is_exclusive == (queue == "locked")
+
+
+@pytest.mark.parametrize("is_direct", [False, True], ids=["server", "store"])
+def test_members_take_turns_without_a_flag(lab, is_direct):
+    owners = {
+        lab.queue(name).submit(thunk(pow, 2, n)): name
+        for name, count in [("a", 20), ("b", 2)]
+        for n in range(count)
+    }
+    with Dispatch(lab.home("server") / "dispatch.sqlite") as store:
+        started = []
+
+        def note(event):
+            started.extend([owners[event.id]] if event.kind == "started" else [])
+
+        queue = SyncQueue("gpu", dispatch=store if is_direct else lab.plane("service"))
+        run_worker(queue, allow_pickled=True, on_event=note, stop=lambda: len(started) >= 5)
+    assert started[:5].count("b") == 2
 
 
 def test_whoever_lacks_a_package_is_told_a_command_that_works(lab, stops, tmp_path):

@@ -346,14 +346,14 @@ def test_a_shell_says_that_a_job_has_stored_no_files(shared):
     )
 
 
-def test_the_log_names_a_file_in_the_home_that_all_owners_share(shared):
+def test_the_log_names_a_file_in_the_home_on_the_worker(shared):
     def save():
         for name in ("~/last.pt", "~/.cache-of-a-library"):
             Path(name).expanduser().write_text("")
 
     queue = shared.queue("c")
     queue.result(job := queue.submit(thunk(save)), timeout=120)
-    assert "wrote ~/last.pt in the home directory of the worker's account" in str(list(queue.logs(job)))
+    assert "wrote ~/last.pt in your home directory on the worker" in str(list(queue.logs(job)))
 
 
 @needs_sshd

@@ -1,14 +1,12 @@
-"""The log says what follows from jobs running under the account of a shared worker."""
+"""On a shared worker, each owner has a home directory, and an error says whose account the job had."""
 
 import contextlib
 import os
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
 from support.team import Lab
-from support.waiting import wait_until
 
 from lakeshore import LakeshoreError, thunk
 from lakeshore.planes.personal import own_worker_command
@@ -20,70 +18,51 @@ def shared(tmp_path_factory):
         with contextlib.closing(Lab(tmp_path_factory.mktemp("lab"), patch)) as lab:
             patch.chdir(lab.home("project"))
             lab.serve()
-            (lab.home("service") / ".pypirc").write_text("the administrator's, for all")
             words = ["worker", "start", "gpu", "--allow-pickled", "--grace", "0", "--concurrency", "2"]
-            lab.start("service", *words, env={"HOME": str(lab.home("service"))})
+            home = str(lab.home("service"))
+            variables = {"HOME": home, "XDG_CONFIG_HOME": f"{home}/config", "LAKESHORE_HOME": ""}
+            lab.start("service", *words, env=variables)
             yield lab
 
 
-def log_of(lab, name, fn):
+def result_of(lab, name, fn):
     queue = lab.queue(name)
-    job = queue.submit(thunk(fn).with_options(retries=0))
-    with contextlib.suppress(LakeshoreError):
-        queue.result(job, timeout=120)
-    return "".join(item.get("text", "") for item in queue.logs(job))
-
-
-def has_text(path):
-    return path.exists() and path.read_text()
+    return queue.result(queue.submit(thunk(fn).with_options(retries=0)), timeout=120)
 
 
 def shell(command):
-    return lambda: subprocess.run(command, shell=True, check=True).returncode  # noqa: S602 - as after "!"
+    return lambda: subprocess.run(command, shell=True, capture_output=True, text=True).stdout  # noqa: S602 - as after "!"
 
 
-def test_a_login_is_named_to_its_job_and_to_the_jobs_of_other_owners(shared):
-    login = "cd; mkdir -p .cache/huggingface; echo s3cret | tee .netrc .cache/huggingface/token .cache/a.bin"
-    log = log_of(shared, "a", shell(f"{login} >/dev/null"))
-    assert "~/.cache/huggingface/token, ~/.netrc changed while this job ran" in log
-    assert "login" not in log_of(shared, "a", os.getpid)
-    other = log_of(shared, "b", os.getpid)
-    assert "a job of a may have left a login in ~/.cache/huggingface/token, ~/.netrc, which" in other
-    assert "s3cret" not in log + other
-
-    log_of(shared, "a", shell("cd; rm .netrc .cache/huggingface/token"))
-    assert "login" not in log_of(shared, "b", os.getpid)
+def test_a_login_stays_with_its_owner(shared):
+    files = '~/.netrc "${XDG_CONFIG_HOME:-$HOME/.config}/login" "$HF_TOKEN_PATH"'
+    result_of(shared, "a", shell(f"mkdir -p $(dirname {files}); echo s3cret | tee {files}"))
+    assert result_of(shared, "b", shell(f"cat {files}")) == ""
+    assert result_of(shared, "a", shell(f"cat {files}")).split() == ["s3cret"] * 3
+    home = Path(result_of(shared, "a", lambda: os.path.expanduser("~")))
+    assert home.parent.parent == shared.home("service") / ".lakeshore/owners"
+    assert not home.stat().st_mode & 0o077
 
 
-def test_the_login_of_a_job_that_still_runs_or_was_killed_is_named(shared):
-    netrc, release = shared.home("service") / ".netrc", shared.root / "release"
-
-    def train():
-        Path("~/.netrc").expanduser().write_text("s3cret")
-        while not release.exists():
-            time.sleep(0.05)
-        Path("~/.git-credentials").expanduser().write_text("s3cret")
-        os.kill(os.getpid(), 9)
-
-    queue = shared.queue("a")
-    job = queue.submit(thunk(train))
-    wait_until(lambda: has_text(netrc), 120)
-    assert "a job of a may have left a login in ~/.netrc," in log_of(shared, "b", os.getpid)
-    release.touch()
-    wait_until(lambda: has_text(netrc.with_name(".git-credentials")), 120)
-    queue.cancel(job)
-    assert "login in ~/.git-credentials, ~/.netrc," in log_of(shared, "b", os.getpid)
+def test_a_submitted_function_and_a_cell_have_that_home_too(shared):
+    notebook = shared.notebook("a")
+    submit = "%%lakeshore submit gpu --wait -r home\ndef look():\n    return os.path.expanduser('~')\nlook()"
+    for cell in (submit, "%%lakeshore run gpu --allow-pickled\nhome = os.path.expanduser('~')"):
+        assert "/owners/a-" in notebook.ok("home = None", cell, "home")
+    assert "/owners/" not in notebook.ok("os.environ['HOME']")
+    notebook.ok("%lakeshore release")
 
 
 def test_a_denied_permission_leads_to_the_command_for_own_workers(shared):
     def save():
         raise PermissionError(13, "Permission denied", "/scratch/b/model.pt")
 
-    log = log_of(shared, "b", save)
-    assert "without your permissions" in log
-    assert own_worker_command("gpu") in log
-    assert "without your permissions" in shared.plane("b").invocations("gpu", limit=1)[0]["traceback"]
-    assert "without your permissions" not in log_of(shared, "b", lambda: 1 / 0)
+    with pytest.raises(LakeshoreError, match="without your permissions") as raised:
+        result_of(shared, "b", save)
+    assert own_worker_command("gpu") in str(raised.value)
+    with pytest.raises(LakeshoreError, match="division by zero") as raised:
+        result_of(shared, "b", lambda: 1 / 0)
+    assert "without your permissions" not in str(raised.value)
 
 
 @pytest.mark.long

@@ -76,6 +76,7 @@ from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, FRAMES, VALUE
 from lakeshore.worker import used_folders
 from lakeshore.worker.outcome import OUT_OF_GPU_MEMORY
+from lakeshore.worker.running.missing_software import ON_SHARED_WORKER
 
 _MANY_MODULES: Final = 200
 _record_folder: Final = functools.lru_cache(maxsize=1)(used_folders.record)
@@ -440,6 +441,8 @@ def _error(row: JobRow, stored: Stored, applied: Applied, inputs: Inputs) -> Bas
             raise error
     if (failure := InvocationFailed.from_row(row)).type == OUT_OF_GPU_MEMORY:
         lines.append(f"lakeshore: {failure.type}: {failure.message.splitlines()[0]}")
+    elif ON_SHARED_WORKER in failure.message:
+        lines.append(f"lakeshore: {failure.message[failure.message.index(ON_SHARED_WORKER) :]}")
     unsent = inputs.cell["lookups"]["unsent"]
     for name in dict.fromkeys(collector.named_by(error) + _missed(stored)):
         if name in unsent or name in inputs.left:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from lakeshore.base.credentials import SCHEMES, SHORTEST_SECRET, is_possible_credential, own_secrets
+from lakeshore.base.credentials import SCHEMES, SHORTEST_SECRET, own_secrets
 from lakeshore.cells.clients import kinds, search
 from lakeshore.cells.clients.search import COOKIE, DISTINCT_LENGTH
 from lakeshore.cells.pickling.table import Table
@@ -77,8 +77,6 @@ class Hidden:
     code : iterable of str, optional
         The cells that are stored together with the table's variables. A credential that one of these
         contains gains nothing from a reference, and could no longer be loaded on another machine.
-    has_requests : bool
-        Whether to add the keys in the environment, which a request without a client may have.
     keys : mapping, optional
         Further credentials, each with its environment variable or None. See `KEY`.
 
@@ -96,16 +94,12 @@ class Hidden:
         table: Table,
         code: Iterable[str] | None,
         *,
-        has_requests: bool = False,
         keys: Mapping[str, str | None] | None = None,
     ) -> None:
         found = search.credentials_in(each for each in clients if not kinds.has_own_pickle(each))
         variables: dict[str, str | None] = {value: name for name, value in os.environ.items()}
         variables |= search.private_environment()
         if table.shares_files and not table.is_for_save:
-            for text in search.private_environment() if has_requests else ():
-                if is_possible_credential("", text):
-                    found.setdefault(text, "a header")
             for text, label in search.credentials_in(filter(kinds.has_own_pickle, clients)).items():
                 if code is None or text in variables:
                     found[text] = label

@@ -111,8 +111,6 @@ class VariablePickler(Pickler):
         The user's own modules that it refers to.
     files : set of str
         The files that it has open or maps into memory.
-    has_requests : bool
-        Whether it has an HTTP request, as each response does, whose headers may have a credential.
     by_value : set of int
         The `id` of each function, class and module that is pickled by value rather than by name.
     bulks : dict
@@ -136,7 +134,6 @@ class VariablePickler(Pickler):
         self.codes: set[CodeType] = set()
         self.modules: set[str] = set()
         self.files: set[str] = set()
-        self.has_requests = False
         self.by_value: set[int] = set()
         self.bulks: dict[int, Bulk] = {}
         self.references: list[int] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, note_request
+from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused
 from lakeshore.cells.clients.search import basic_login
 from lakeshore.cells.pickling.reducers import REDUCERS
 from lakeshore.cells.pickling.reductions import Call, Reduction
@@ -37,5 +37,4 @@ for _client, _core in (("httpx", "httpcore"), ("httpx2", "httpcore2")):
     CLIENTS.add(f"{_core}:ConnectionPool", _POOL)
     CLIENTS.add(f"{_core}:AsyncConnectionPool", _POOL)
     CLIENTS.add(f"{_core}:AutoBackend", Client(lambda backend, _: as_unused(backend, "_backend")))
-    REDUCERS.add(f"{_client}:Request", note_request)
     REDUCERS.add(f"{_client}:BasicAuth", _reduce_login)

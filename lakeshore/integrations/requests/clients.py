@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from lakeshore.base.integrations.facts import Needs
-from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused, note_request
+from lakeshore.cells.clients.kinds import CLIENTS, Client, as_unused
 from lakeshore.cells.pickling.reducers import REDUCERS, Pickler
 from lakeshore.cells.pickling.reductions import Call, Reduction
 from lakeshore.cells.resume.obstacles import Obstacle
@@ -39,7 +39,6 @@ def free_slots(kind: Any, size: int) -> Any:
     return slots
 
 
-REDUCERS.add("requests:PreparedRequest", note_request)
 REDUCERS.add("requests:Response", _check_response)
 CLIENTS.add("requests:Session", Client(lambda session, _: session.__reduce_ex__(5), has_own_pickle=True))
 CLIENTS.add("urllib3:PoolManager", Client(_reduce_manager), Needs("send a pool of connections", since="2.0"))

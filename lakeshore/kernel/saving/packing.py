@@ -417,7 +417,6 @@ class KnownProbe:
 
     arrays = ()
     left_behind = ()
-    has_requests = False
 
     def __init__(self, value: SmallValue, pickled: Pickled) -> None:
         self.root = value.parts[0]

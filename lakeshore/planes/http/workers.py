@@ -65,11 +65,6 @@ class HttpOwners(HttpBase):
     @contextlib.contextmanager
     def pruning_only(self, owner: str | None) -> Iterator[Self]:
         """Yield a client that prunes the jobs of one owner. See `BasePlane.pruning_only`."""
-        if owner is not None and not self._ask_caller().knows_owners:  # it would prune all jobs
-            raise NotSupported(
-                f"nothing was pruned, because the control plane at {self._client.address.url} is too old to "
-                "know the owners of jobs."
-            )
         limited = object.__new__(type(self))  # a client refuses `copy.copy`, like pickling
         vars(limited).update(vars(self))
         limited._pruned_owner = owner or "*"

@@ -109,8 +109,10 @@ class Package:
         large = []
         if self.name == NAME or self.is_editable:
             hidden = self.hidden_links()
+            excludes = HiddenFiles(Path.cwd(), excludes_any=self.name != NAME).excludes
             for name, path in (each for root in self.roots for each in walk(root)):
-                if name in hidden:
+                is_data = path.suffix != ".py" and path.drive == Path.cwd().drive
+                if name in hidden or (is_data and excludes(os.path.relpath(path).replace(os.sep, "/"))):
                     continue
                 if path.stat().st_size > LARGEST_BYTES:
                     large.append(path)

@@ -209,13 +209,9 @@ class _StagedTree:
         new = _split(self._git("ls-files", "-z", "-o", "--exclude-standard", *ignore).stdout)
         nested = [name for name in new if name.endswith(b"/")]
         self._note(nested, "a nested repository that is not a submodule")
-        new = self._without_hidden([name for name in new if not name.endswith(b"/")])
+        new = self._without_private([name for name in new if not name.endswith(b"/")])
         modified = _split(self._git("ls-files", "-z", "-m").stdout)
         excluded = self._repository.excluded_among([*new, *(row[2:] for row in indexed)])
-        data = (name for name in new if not name.endswith(b".py"))  # the job may import `auth`
-        credentials = [name for name in data if may_be_credential(os.fsdecode(name))]
-        self._note(credentials, "named like a credential, and not tracked by git")
-        excluded.update(credentials)
         if excluded:
             self._git("update-index", "-z", "--force-remove", "--stdin", input=b"\0".join([*excluded, b""]))
         names = [name for name in dict.fromkeys((*new, *modified)) if name not in excluded]
@@ -225,15 +221,20 @@ class _StagedTree:
             flags = ("--add", "--remove", "--replace")
             self._git("update-index", "-z", *flags, "--stdin", input=b"".join(name + b"\0" for name in names))
 
-    def _without_hidden(self, untracked: list[bytes]) -> list[bytes]:
-        """Leave out the hidden files among the untracked ones. Adding a file to git asks for it."""
+    def _without_private(self, untracked: list[bytes]) -> list[bytes]:
+        """Leave out the hidden ones and the credentials among the untracked files."""
         hidden = HiddenFiles(self._top)
-        withheld = {name for name in untracked if hidden.withholds(os.fsdecode(name))}
+        names = {name: os.fsdecode(name) for name in untracked}
+        withheld = {name for name in untracked if hidden.withholds(names[name])}
         self._note(
-            sorted(name for name in withheld if _NOT_MISSED.isdisjoint(os.fsdecode(name).split("/"))),
+            sorted(name for name in withheld if _NOT_MISSED.isdisjoint(names[name].split("/"))),
             f"hidden, and not tracked by git. {how_to_send('that directory')}",
         )
-        return [name for name in untracked if name not in withheld]
+        rest = [name for name in untracked if name not in withheld]
+        data = (name for name in rest if not name.endswith(b".py"))  # the job may import `auth`
+        keys = {name for name in data if may_be_credential(names[name]) and not hidden.asks_for(names[name])}
+        self._note(sorted(keys), "named like a credential, and not tracked by git")
+        return [name for name in rest if name not in keys]
 
     def _note(self, names: list[bytes], reason: str) -> None:
         if names:

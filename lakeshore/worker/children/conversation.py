@@ -30,6 +30,7 @@ from lakeshore.worker.outcome import (
     Stopped,
     failed,
     how_ended,
+    storable,
 )
 from lakeshore.worker.reporting.journals import Journals
 from lakeshore.worker.sigterm_effects import DRAIN_WAIT, wait_for
@@ -388,7 +389,7 @@ class Conversation:
         if self._cancel.is_draining:  # whatever is stopping the worker may have ended the process
             return Stopped("release", None, self._frames)
         lines = "\n".join(line for line in self._tail.splitlines() if not _is_internal(line))
-        output = f"\nLast output:\n{lines}" if lines.strip() else ""
+        output = f"\nLast output:\n{storable(lines)}" if lines.strip() else ""
         how = how_ended(code, child.memory_kills, self._journals.usage)
         if lived:
             how = "closed its connection to the worker (did it close all file descriptors?) and was killed"

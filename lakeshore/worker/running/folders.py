@@ -53,14 +53,11 @@ class Folders:
         """Call the function in its place."""
         state = self._state
         has_owner = state.claimed.owner is not None and state.envelope.fn.get("kind") != NOTICE
-        if not has_owner or sys.platform == "win32" or state.rules.is_personal:
-            return self._call_anywhere()
-        from lakeshore.worker.running.shared_account import call_as_owner  # most jobs have no owner
+        if has_owner and state.rules.is_child and not state.rules.is_personal:
+            from lakeshore.worker.running.shared_account import enter_home  # most jobs have no owner
 
-        return call_as_owner(state, self._call_anywhere)
-
-    def _call_anywhere(self) -> Done | Failed:
-        remote = self._state.rules.remote
+            enter_home(state.owner_name())  # a child serves only one owner
+        remote = state.rules.remote
         return self._call_here(None) if remote is None else self._call_mounted(remote)
 
     def _call_mounted(self, remote: RemoteFiles) -> Done | Failed:

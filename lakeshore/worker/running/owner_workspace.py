@@ -113,10 +113,6 @@ class OwnerWorkspace:
             self._state.note(f"{self._displacement.why}, so this job runs in a version of {place}")
         if "files" in cfg and not self._state.rules.allow_pickled:
             self._state.note("the job's files are not transferred, because the worker lacks --allow-pickled")
-        elif "origin" in cfg and "standby" not in cfg:
-            self._state.note(
-                "no files were sent with this job. To send them, upgrade lakeshore in your kernel"
-            )
 
     def _adapted(self, job: HostedJob) -> HostedJob:
         options = job.options

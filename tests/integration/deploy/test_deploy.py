@@ -325,7 +325,7 @@ def test_the_compose_file_for_gpus_is_valid() -> None:
         {word.partition("=")[0] for word in each["services"]["worker"]["command"]}
         for each in (compose(), *documents(file))
     )
-    assert with_gpus == usual | {"--gpus", "--exclusive", "--fair"}
+    assert with_gpus == usual | {"--gpus", "--exclusive"}
 
 
 def test_every_server_accepts_the_host_name_of_the_proxy() -> None:

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from lakeshore import Dispatch, SyncQueue, thunk
+from lakeshore import Dispatch, SyncQueue, daemon, thunk
 from lakeshore.cli.app import run
 from lakeshore.planes.contract import Submission
 from lakeshore.server import create_app
@@ -99,3 +99,12 @@ def test_an_admin_chooses_the_owner(store, shell):
     assert owners_in(store) == {None}
     shell("eve", "prune --older-than 0s --owner *", role="admin")
     assert not owners_in(store)
+
+
+def test_the_token_of_another_server_is_not_sent(shell, monkeypatch):
+    assert "alice1" in shell("alice", "ls --json")
+    monkeypatch.setenv("LAKESHORE_URL", "https://lab.invalid")
+    error = shell("alice", "ls", fails=True)
+    assert "has no token" in error and "LAKESHORE_URL names another server" in error
+    assert daemon.parse(["gpu", "--url", "https://other.invalid"])[1].token is None
+    assert daemon.parse(["gpu", "--url", "https://lab.invalid:443/"])[1].token is not None

@@ -12,7 +12,7 @@ import pytest
 from lakeshore.errors import TransportError
 from lakeshore.shipping.git_trees import git
 from lakeshore.shipping.git_trees.archive import unpack, verify
-from lakeshore.shipping.git_trees.git import CodeUnavailable, Repository, clean_url
+from lakeshore.shipping.git_trees.git import CodeUnavailable, Repository, clean_url, ignored_among
 
 pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
 
@@ -435,3 +435,18 @@ def test_of_two_unicode_forms_of_a_name_one_is_packed(repo):
     _, paths, notes = ship(repo)
     assert len({"cafe\u0301.txt", "caf\u00e9.txt"} & paths) == 1
     assert "Unicode" in notes[0]
+
+
+def test_exclusions_and_untracked_credentials_stay_behind(repo):
+    for name in ("credentials.json", "server.pem", "my_key.txt", "auth.py", "patients.csv"):
+        (repo / name).write_text("s")
+    (repo / ".lakeshoreinclude").write_text("!patients.csv\n")
+    assert ship(repo)[1] == {"mod.py", ".gitignore", "run.sh", "auth.py"}
+
+
+def test_a_file_in_the_ignore_file_is_not_sent_with_the_rest_of_the_project(repo):
+    (repo / "part").mkdir()
+    for name in ("part/a.csv", "part/b.txt"):
+        (repo / name).write_text("s")
+    (repo / ".lakeshoreignore").write_text("*.csv\n")
+    assert ignored_among(repo / "part", ["a.csv", "b.txt"]) == {"a.csv"}

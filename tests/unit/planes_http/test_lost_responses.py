@@ -131,7 +131,7 @@ def test_every_request_takes_effect_once_though_its_response_is_lost(lossy, conn
     assert plane.run_schedule("s", "p") is True
     assert plane.jobs_ahead("p") == store.jobs_ahead("p") > 0
     assert plane.owner_counts() == store.owner_counts()
-    plane.check_fair_order()
+    plane.token_user()
     plane.announce_worker("later", "idle")
     assert [worker["worker_id"] for worker in store.workers("later")] == ["idle"]
     assert plane.remove_schedule("s") is True

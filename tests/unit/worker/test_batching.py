@@ -17,8 +17,8 @@ def run_batch(batching, *, commit, job):
     return batching.size
 
 
-def settled(*, commit, job=0.01 * MS, lease=30.0, takes_turns=False):
-    batching = Batching(lease, takes_turns=takes_turns)
+def settled(*, commit, job=0.01 * MS, lease=30.0):
+    batching = Batching(lease)
     for _ in range(100):
         run_batch(batching, commit=commit, job=job)
     return batching
@@ -63,10 +63,6 @@ def test_only_a_very_long_job_ends_the_batches(jobs, size):
         batching.note_job(job * MS)
     batching.resize()
     assert batching.size == size
-
-
-def test_owners_who_take_turns_get_no_batches():
-    assert settled(commit=20 * MS, takes_turns=True).size == 1
 
 
 @pytest.mark.parametrize("lease", [0.1, 0.5, 30.0])
