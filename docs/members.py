@@ -41,7 +41,7 @@ INTERNAL = {
     "ready_environments",
     "HttpDispatch": "placement has_jobs_for remote content_store native_async page_link listings "
     "free_left_files look submit_due describe_worker announce_worker hand_back end_many described_workers "
-    "holders report_holder forget_holder release_holder token_user check_fair_order pruning_only "
+    "holders report_holder forget_holder release_holder token_user pruning_only "
     "owner_counts",
     "LakeshoreError": "for_command_line",
     "InvocationFailed": "from_row",

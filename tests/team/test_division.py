@@ -188,7 +188,7 @@ def test_another_members_packages_and_workers_do_not_count(team):
     assert "worker start gpu" in finding.fix
     team.announce("shared")
     text = team.why("bob", job).text
-    assert "has no einops" in text and "lakeshore worker start gpu --detach" in text
+    assert "has no einops" in text and "lakeshore worker start gpu --gpus all --detach" in text
     assert team.run("shared") == job
 
 

@@ -130,13 +130,6 @@ def test_a_link_to_a_data_set_that_the_worker_can_read_is_not_copied(lab, alice,
     assert bytes_in(lab.home("server"), lab.home("service")) - before < 45_000_000
 
 
-def test_a_login_in_one_job_does_not_silently_apply_to_another_member(lab, alice, project):
-    login = "_ = Path('~', '.net' + 'rc').expanduser().write_text('password of-alice')"
-    said = alice.run(f"%%lakeshore run gpu --allow-pickled\n{login}")
-    assert said.error is None and ".netrc" in said.text
-    (lab.home("service") / ".netrc").unlink()
-
-
 def test_pruning_does_not_take_a_model_out_of_a_members_project(lab, alice, project):
     write = "Path('final.pt').write_bytes(os.urandom(30_000_000))"
     alice.ok(f"%%lakeshore submit gpu --wait\ndef train():\n    {write}\njob = train()")

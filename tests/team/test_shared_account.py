@@ -6,10 +6,13 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.stored_texts import assert_not_stored
 from support.team import Lab
 
 from lakeshore import LakeshoreError, thunk
 from lakeshore.planes.personal import own_worker_command
+
+TOKEN = "hf_" + "madeUpValue" * 3
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +24,7 @@ def shared(tmp_path_factory):
             words = ["worker", "start", "gpu", "--allow-pickled", "--grace", "0", "--concurrency", "2"]
             home = str(lab.home("service"))
             variables = {"HOME": home, "XDG_CONFIG_HOME": f"{home}/config", "LAKESHORE_HOME": ""}
-            lab.start("service", *words, env=variables)
+            lab.start("service", *words, env=variables | {"HF_TOKEN": TOKEN})
             yield lab
 
 
@@ -51,6 +54,21 @@ def test_a_submitted_function_and_a_cell_have_that_home_too(shared):
         assert "/owners/a-" in notebook.ok("home = None", cell, "home")
     assert "/owners/" not in notebook.ok("os.environ['HOME']")
     notebook.ok("%lakeshore release")
+
+
+def test_a_cell_resumes_with_a_credential_of_the_worker_that_the_server_never_gets(shared):
+    cell = """%%lakeshore run gpu --allow-pickled --retries 1
+headers = {"Authorization": "Bearer " + os.environ["HF_TOKEN"]}
+attempts = []
+for step in range(3):
+    attempts.append(lakeshore.run.fence)
+    if step == 2 and lakeshore.run.fence == 1:
+        os.kill(os.getpid(), 9)
+is_whole = headers["Authorization"].endswith(os.environ["HF_TOKEN"])"""
+    notebook = shared.notebook("c")
+    notebook.ok("import lakeshore; os.environ['LAKESHORE_SNAPSHOT_EVERY'] = '0'", cell, "%lakeshore release")
+    assert notebook.literal("is_whole, attempts") == (True, [1, 1, 2])
+    assert_not_stored(shared.home("server"), TOKEN, control="Authorization")
 
 
 def test_a_denied_permission_leads_to_the_command_for_own_workers(shared):

@@ -216,7 +216,7 @@ def test_ten_commands_lead_to_the_jobs_of_three_members(machine):
         for line in adding_shared:
             machine.run(line)
         stops.callback(machine.run, re.search("`(sudo .* worker stop .*)`", guide_page("sharing.md"))[1])
-        machine.shell("bob", f"{logins['bob']}; {start.removeprefix('%')}")
+        machine.shell("bob", f"{logins['bob']}; {start.removeprefix('%')} --detach")
         first_jobs("bob", load)
         carol = first_jobs("carol", load)
 
