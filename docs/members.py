@@ -11,12 +11,12 @@ PUBLIC = {
     "checkpoint",
     "SyncQueue": "submit submit_many call result fetch notebook variables stream logs status cancel "
     "interrupt requeue rerun tag rename share unshare delete table curves why limits limit pause resume "
-    "schedule schedules run_schedule pause_schedule resume_schedule unschedule count invocations workers claim ack nack "
-    "working worker_id worker topic post",
+    "schedule schedules run_schedule pause_schedule resume_schedule unschedule count invocations workers "
+    "claim ack nack working worker_id worker topic post",
     "Queue": "submit fetch notebook variables status cancel interrupt requeue rerun tag rename share unshare "
-    "delete table curves why limits limit pause resume schedule schedules run_schedule pause_schedule resume_schedule "
-    "unschedule count workers ack nack post submit_many call result stream logs invocations claim working "
-    "worker topic",
+    "delete table curves why limits limit pause resume schedule schedules run_schedule pause_schedule "
+    "resume_schedule unschedule count workers ack nack post submit_many call result stream logs invocations "
+    "claim working worker topic",
     "Stream": "frames check",
     "Topic": "post stream listen",
     "Job": "heartbeat ack nack release kept",

@@ -82,8 +82,8 @@ from lakeshore.wire.parcel_records import ERROR, FRAMES, MODULES, SHELL, VALUE, 
 from lakeshore.worker import job_folder, os_process
 from lakeshore.worker.children import gpu_use
 from lakeshore.worker.children.gpu_use import GPU_LIBRARIES
-from lakeshore.worker.output import Sink, failed_like
 from lakeshore.worker.outcome import storable
+from lakeshore.worker.output import Sink, failed_like
 from lakeshore.worker.running import project_view
 
 if TYPE_CHECKING:

@@ -123,8 +123,3 @@ def _is_untouched(value: object, owner: object) -> bool:
         if callable(getattr(type(value), name, None)):
             return False
     return True
-
-
-def note_request(_: object, pickler: Any) -> None:
-    """Be the reducer of a request, which keeps its own pickle. Its client may be gone by now."""
-    pickler.has_requests = True
