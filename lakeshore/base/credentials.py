@@ -39,6 +39,7 @@ SCHEMES: Final = ("bearer", "basic", "token", "bot", "key", "apikey", "api-key")
 """The words that precede a credential in a header."""
 SHORTEST_SECRET: Final = 6
 """A shorter text occurs in other data by chance."""
+_SHORTEST_MASKED: Final = 16
 
 
 def is_possible_credential(name: str, value: object) -> bool:
@@ -137,6 +138,8 @@ def masked(name: str, value: Any) -> Any:
     kind = type(value)
     if kind is str and (text := masked_text(value)) != value:
         return "***" if is_possible_credential(name, text.replace("***", "")) else text
+    if kind is str and len(value) < _SHORTEST_MASKED and not is_credential_name(name):
+        return value  # a table needs labels such as ``session="sub-01"``
     if not is_possible_credential(name, value) and not any(each in repr(value) for each in own_secrets()):
         return value
     if kind is dict:

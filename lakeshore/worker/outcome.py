@@ -198,7 +198,7 @@ def user_traceback(exc: BaseException) -> str | None:
             trace = tracebacks.TracebackException.from_exception(exc, compact=True)
             _keep_user_frames(trace)
             text = "".join(trace.format())
-        text = storable(text)
+        text = storable(text[-2 * TRACEBACK_LIMIT :])
     except BaseException:  # noqa: BLE001 - the attributes of a user's exception may raise anything
         return None
     if len(text.encode()) > TRACEBACK_LIMIT:
@@ -264,8 +264,8 @@ def storable(text: str) -> str:
 
 
 def _clean(text: str, limit: int) -> str:
-    text = storable(text)
-    return text if len(text) <= limit else f"{text[:limit]}… ({len(text)} characters)"
+    start = storable(text[: 2 * limit])  # a credential may cross the limit
+    return start if len(text) <= limit else f"{start[:limit]}… ({len(text)} characters)"
 
 
 RETRIES_CAP: Final = 100

@@ -220,7 +220,8 @@ class Submitter(contextlib.AbstractContextManager["Submitter"]):
             for name, value in values.items()
             if isinstance(value, str) and name not in of_notebook.SET_BY_THE_KERNEL
         }
-        if stored and not self._plane.trusted and _named_variables.get(self._plane) != stored:
+        is_public = bool(stored) and not self._plane.trusted and not user_of(self._plane)
+        if is_public and _named_variables.get(self._plane) != stored:
             _named_variables[self._plane] = stored
             say([of_notebook.stored_note(stored)])
 
