@@ -97,6 +97,10 @@ def test_an_editable_project_is_sent_without_its_data_and_edits_are_noticed(add,
     files, large = before.packages["mine"].files()
     assert set(files) == {"mine/__init__.py", "tool.py", "mine-1.0.dist-info/METADATA"}
     assert large == [project / "mine" / "big.bin"] and before.is_current
+    (project / ".lakeshoreinclude").write_text("!*.bin")
+    with monkeypatch.context() as patch:
+        patch.chdir(project)
+        assert before.packages["mine"].files() == (files, [])
 
     digests = before.digest(None), before.packages_digest(None)
     (project / "mine" / "__init__.py").write_text("edited = True")
