@@ -21,7 +21,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from lakeshore.agent import frameworks, ownership
+from lakeshore.agent import ownership
 from lakeshore.agent.control import GATE_SIGNALS, LOST_RACE, STOP_ALL, kill_workers
 from lakeshore.agent.environments import Environments
 from lakeshore.agent.layout import Layout
@@ -31,7 +31,9 @@ from lakeshore.agent.slurm.allocations import Allocations
 from lakeshore.agent.slurm.messages import REPORT, Report
 from lakeshore.agent.workers import Demand, KernelLogins, Logins, Workers
 from lakeshore.base.file_version import FileVersion
+from lakeshore.base.gpus.devices import nvidia_smi
 from lakeshore.base.locks import Lock
+from lakeshore.base.text import duration, one_line
 from lakeshore.errors import LakeshoreError
 from lakeshore.job_files import kept
 from lakeshore.job_files.journal import FOLDER, Journal
@@ -44,7 +46,8 @@ from lakeshore.planes.http import HttpDispatch
 from lakeshore.planes.sqlite import Dispatch, one_machine
 from lakeshore.planes.ssh import protocol
 from lakeshore.planes.ssh.login import Login
-from lakeshore.planes.ssh.protocol import Choices, SlurmOptions, Status, known_fields
+from lakeshore.planes.ssh.protocol import CHECK_SECONDS, Choices, SlurmOptions, Status, known_fields
+from lakeshore.planes.ssh.variants import FRAMEWORKS, Framework
 from lakeshore.planes.store import engine
 from lakeshore.planes.store_names import store_of
 from lakeshore.server import Options, create_app, middleware, run
@@ -70,6 +73,24 @@ _RANGE: Final = Fields(path=data(), start=whole("", 0, 2**63 - 1), n_bytes=whole
 _READ: Final = Fields(ranges=several(nested(_RANGE), maximum=_MOST_ITEMS))
 _CHANGED: Final = Fields(folder=data(), since=number())
 _OWN: Final = Fields(id=invocation_id(), load=flag())
+_MARK: Final = "lakeshore: "
+_PROGRAM: Final = """\
+import importlib.util, json, re, warnings
+if importlib.util.find_spec({module!r}):
+    with warnings.catch_warnings(record=True) as caught:
+        import {module}
+        del caught[:]
+        fault = "does not see the GPU, so it will only use the CPU"
+        try:
+            problem = None if {sees_gpu} else {problem}
+        except AttributeError:  # the check does not fit this version, which says nothing about the GPU
+            problem = None
+        except Exception as error:
+            fault, problem = "cannot compute on the GPU", str(error).strip().partition("\\n")[0]
+            if re.search("out.of.memory|busy or unavailable", problem, re.IGNORECASE):
+                problem = None  # another program is in the way, and the build may well work
+    print("\\n{mark}" + json.dumps([{module}.__version__, fault, problem]))
+"""
 
 
 def serve(layout: Layout, *, depose: int | None) -> int:
@@ -234,7 +255,7 @@ class Agent(Routes):
             return []
         python = self._layout.python(spec.digest)
         variables = self._workers.variables(namespace, id, spec, spec.devices[0])
-        notes = frameworks.problems(python, variables, self._environments.choices(id).python)
+        notes = framework_problems(python, variables, self._environments.choices(id).python)
         if not notes:
             self._seeing_gpus.add(spec.share)
         return notes
@@ -379,3 +400,61 @@ async def _own(call: Call) -> dict[str, Any]:
     await asyncio.to_thread(stored.read, until_ending=True)
     files = await asyncio.to_thread(own_files, stored, load=call.body["load"])
     return {"files": json.dumps(dataclasses.asdict(files))}  # JSON also takes names that are not Unicode
+
+
+def framework_problems(python: Path, variables: Mapping[str, str], existing: str | None) -> list[str]:
+    """Return a note for each installed framework that does not see a GPU, or cannot compute on it.
+
+    Parameters
+    ----------
+    variables : mapping
+        The environment of a worker.
+    existing : str or None
+        The value of ``--python``.
+    """
+    frameworks = FRAMEWORKS.declared()
+    found = (_problem(each, python, variables, CHECK_SECONDS / len(frameworks)) for each in frameworks)
+    return [f"{text}. {_advice(variables, existing)}" for text in found if text is not None]
+
+
+def _problem(framework: Framework, python: Path, variables: Mapping[str, str], seconds: float) -> str | None:
+    unknown = f"could not check whether {framework.name} sees the GPU"
+    try:
+        done = subprocess.run(  # noqa: S603 - an interpreter that we installed
+            [python, "-P", "-c", _PROGRAM.format(mark=_MARK, **framework._asdict())],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            env={**variables, **framework.variables},
+            timeout=seconds,
+            check=False,
+        )
+    except subprocess.TimeoutExpired as error:
+        return f"{unknown}, because it did not start within {duration(error.timeout)}"
+    answers = [line.removeprefix(_MARK) for line in done.stdout.splitlines() if line.startswith(_MARK)]
+    if answers:
+        version, fault, problem = json.loads(answers[-1])
+        if problem is None:
+            return None
+        reason = one_line(problem, 400).removesuffix(".")
+        return f"{framework.name} {version} {fault}: {reason}"
+    if done.returncode == 0:  # it is not installed
+        return None
+    last_line = done.stderr.strip().rpartition("\n")[2] or f"status {done.returncode}"
+    return f"{unknown}, because it failed: {one_line(last_line, 400).removesuffix('.')}"
+
+
+def _advice(variables: Mapping[str, str], existing: str | None) -> str:
+    query = nvidia_smi(variables, "--query-gpu=driver_version", "--format=csv,noheader")
+    version = query.partition("\n")[0].strip()
+    driver = (
+        f"the host's GPU and its NVIDIA driver ({version})" if version else "the host's GPU and its driver"
+    )
+    if existing is not None:
+        return f"Install a build for {driver} in {existing}, and connect again"
+    return (
+        f"Install a version on this machine that supports {driver}, or prepare an environment on the host "
+        "and connect with --python PATH. After an update of the driver or of lakeshore, run `lakeshore "
+        "disconnect HOST --remove` and connect again"
+    )

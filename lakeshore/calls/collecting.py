@@ -1,9 +1,15 @@
-"""Finds what the functions and the arguments of some calls need, as `Collector` does for a cell."""
+"""Finds what the functions and the arguments of some calls need, as `Collector` does for a cell.
+
+Sends the notebook's functions and classes to the processes that a job starts.
+
+A fork has them, so a name is enough. Any other process gets them once, with the globals that they use.
+"""
 
 from __future__ import annotations
 
 import ast
 import math
+import operator
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import PurePath
@@ -19,6 +25,8 @@ from lakeshore.cell_jobs.client.inputs import used_modules
 from lakeshore.cell_jobs.client.modules import Modules
 from lakeshore.cell_jobs.held.job_inputs import JobInputs
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
+from lakeshore.cells import rebuild
+from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.reductions import Call
 from lakeshore.cells.pickling.table import Table
 from lakeshore.functions.project import sources
@@ -26,6 +34,7 @@ from lakeshore.functions.project.bundle import Bundle
 from lakeshore.functions.project.import_path import has_entry
 from lakeshore.functions.project.mentions import IMPORTS_BY_NAME, READS_PACKAGE_DATA, parts_of, strings_among
 from lakeshore.functions.uses import imports_of
+from lakeshore.wire.parcel_records import StoredRecords, records_to_stored
 
 _LONGEST_TEXT: Final = 4096
 
@@ -110,3 +119,29 @@ class CallCollector(Collector):
             reads_data=not words.isdisjoint(READS_PACKAGE_DATA),
         )
         return sources.bundle_for(wanted)
+
+
+def reduce(definition: Any) -> tuple[Any, ...]:
+    """Return the reduction of a definition that ``__main__`` has."""
+    table = Table(vars(sys.modules["__main__"]))
+    name = definition.__qualname__.partition(".")[0]
+    collector = CallCollector(table, {}, {name: table.namespace[name]}, ())
+    collector.collect(collector.code, (), {})
+    parcel = collector.packer.pack()
+    return find, (
+        definition.__qualname__,
+        records_to_stored(parcel.records),
+        list(map(bytearray, parcel.parts)),
+    )
+
+
+def find(qualname: str, records: StoredRecords, parts: list[Any]) -> Any:
+    """Return this process's version of a definition. The globals that it already has keep their values."""
+    main = sys.modules["__main__"]
+    names = vars(main)
+    if qualname.partition(".")[0] not in names:
+        with rebuild.keeping_modules(set(sys.modules)):
+            for name, value, error in unpack(Parcel.read(records, parts), Table(names)):
+                if error is None and name.isidentifier():
+                    names.setdefault(name, value)
+    return operator.attrgetter(qualname)(main)

@@ -25,7 +25,7 @@ from lakeshore.base.text import some
 from lakeshore.calls.head import Head, StoredRecord
 from lakeshore.cells import randomness, rebuild
 from lakeshore.cells.call_changes import Changed, watched
-from lakeshore.cells.clients import lending, received, releasing, standard
+from lakeshore.cells.clients import kinds, lending, releasing, standard
 from lakeshore.cells.parcel import Parcel, unpack
 from lakeshore.cells.pickling.table import MISSING, Table, without_collections
 from lakeshore.cells.set_up import record as set_up
@@ -230,9 +230,7 @@ class ParcelCall:
             with Assigned(watched, changed):
                 yield
             # The tasks of a pool may share a module's connection, and a later one may commit.
-            lending.check_committed(
-                None if is_submitted_call(state.envelope.cfg) else received.collected.get()
-            )
+            lending.check_committed(None if is_submitted_call(state.envelope.cfg) else kinds.collected.get())
         except Exception as error:
             self._explain(error)
             raise

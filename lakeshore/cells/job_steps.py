@@ -25,9 +25,8 @@ from lakeshore.base.patching import tolerating
 from lakeshore.cells.clients import lending
 from lakeshore.cells.ending import Process
 from lakeshore.cells.frames import frames_of, record_early
-from lakeshore.cells.inferred_inputs import infer_inputs
 from lakeshore.cells.last_value import as_result, check_started
-from lakeshore.cells.lookups import LookupWatch
+from lakeshore.cells.lookups import LookupWatch, infer_inputs
 from lakeshore.cells.opened.reducers import close_outdated
 from lakeshore.cells.own_modules.editable_imports import importing_editable
 from lakeshore.cells.own_modules.module_use import ModuleUse

@@ -1,4 +1,4 @@
-"""Record which variables a cell looks up, among those that were only guessed and those that were not sent.
+"""Record which variables a cell looks up among the unsent ones, and which inputs its code shows.
 
 Libraries read the cell's globals as a plain dict, so the dict itself must report the lookup. A dict compares
 a name with every key of the same hash that it passes. For each watched name, the namespace therefore gets a
@@ -9,11 +9,26 @@ from __future__ import annotations
 
 import contextlib
 import mmap
+import os
+import re
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any
+from dataclasses import dataclass, field
+from itertools import islice
+from types import CodeType, ModuleType
+from typing import Any, Final
 
-from lakeshore.cells.request import Lookups
+from lakeshore.analysis import bytecode, modules
+from lakeshore.analysis.object_graph import is_text, reachable
+from lakeshore.cells.ending import variables_in
+from lakeshore.cells.request import Cell, Lookups
+from lakeshore.shipping.own_folders.paths import in_tree, own_path
+from lakeshore.tracking.accesses import LONGEST_PATH
+from lakeshore.tracking.places import Places
+
+_MOST_OBJECTS: Final = 3000
+_PARENT: Final = re.compile(r"\b(cwd|getcwd|resolve|absolute)\(\)\.parent|\bpardir\b|dirname\(os\.getcwd")
+"""Code that leaves the project without naming the directory above it."""
 
 
 class _Key(str):
@@ -100,3 +115,40 @@ class LookupWatch:
         """The variables that the cell has looked up in vain. An assignment is a lookup too."""
         found = (name for name in self._lookups["unsent"] if self._flags[self._indexes[name]])
         return [name for name in found if name not in self._namespace]
+
+
+@dataclass(slots=True)
+class InferredInputs:
+    """The result of `infer_inputs`.
+
+    Attributes
+    ----------
+    texts : set of str
+        The strings and paths in the variables.
+    """
+
+    places: Places
+    texts: set[str] = field(default_factory=set)
+
+
+def infer_inputs(cell: Cell, namespace: dict[str, Any]) -> InferredInputs:
+    """Search a cell's strings, and the start of its variables, functions and modules."""
+    of_store = cell.get("own_files", ())
+    inferred = InferredInputs(Places(os.getcwd(), (*of_store, *map(in_tree, of_store))))  # noqa: PTH109 - a string is needed
+    inferred.places.add(map(own_path, cell["texts"]))
+    texts = inferred.texts = {os.pardir} if _PARENT.search(cell["code"]) else set()
+    variables = variables_in(namespace)
+    variables.pop("_dh", None)  # IPython's history of directories, which would add the project's parent
+    for value in islice(reachable(variables.values()), _MOST_OBJECTS):
+        if is_text(value):
+            texts.add(str(value))
+        elif type(value) is CodeType:
+            texts |= bytecode.string_literals(value)
+        elif issubclass(type(value), ModuleType) and modules.is_own(value):
+            names = modules.namespace_of(value)
+            texts.update(
+                str(names[name]) for name in list(names) if name[:2] != "__" and is_text(names[name])
+            )
+    # Most of these are data, such as the names of images, so only their directories are looked up.
+    inferred.places.add_folders(sorted(own_path(text) for text in texts if len(text) < LONGEST_PATH))
+    return inferred

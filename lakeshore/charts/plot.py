@@ -17,20 +17,23 @@ from typing import Final
 
 from lakeshore.base.own_code import read_text
 from lakeshore.base.text import one_line
-from lakeshore.charts.lines import (
+from lakeshore.charts.numbers import number
+from lakeshore.charts.picture import (
     COLOURS,
+    LEFTS,
     Axis,
     Curve,
     Line,
+    Plot,
     Point,
     count_runs,
     finite,
+    key_html,
+    plot_image,
     runs_of,
     x_axis,
     y_axis,
 )
-from lakeshore.charts.numbers import number
-from lakeshore.charts.picture import LEFTS, Plot, key_html, plot_image
 from lakeshore.metrics.names import Goal, goal, quantity, ranked, split_of
 from lakeshore.metrics.numbers import Metric, is_number
 

@@ -22,8 +22,7 @@ from lakeshore.cli.output import has_colours, log_text, note
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.messages import Message
 from lakeshore.kernel.shell.run import SentCell, ShellRun, Viewer, is_clean_exit
-from lakeshore.kernel.text.markup import text_of_bundle
-from lakeshore.kernel.text.widgets import Widgets, widget_of
+from lakeshore.kernel.text.widgets import Widgets, text_of_bundle, widget_of
 
 _EXIT_CODES: Final = {"ok": 0, "error": output.FAILED, "running": 4}
 _SUFFIXES: Final = {

@@ -40,7 +40,6 @@ from lakeshore.functions import (
     reducers,
     registries,
     windows,
-    wrappers,
 )
 from lakeshore.functions.body import BodyWrapper
 from lakeshore.functions.columns import Columns
@@ -105,7 +104,7 @@ class _Rules(NamedTuple):
 
 
 def _rules_for(kind: type) -> _Rules:
-    completion = COMPLETIONS.for_class(kind) or wrappers.completion_for(kind)
+    completion = COMPLETIONS.for_class(kind) or reducers.completion_for(kind)
     if completion is not None and kind in copyreg.dispatch_table:  # the user has chosen another pickle
         completion = None
     is_compiled_function = kind.__name__ in built_modules.FUNCTION_TYPES
@@ -258,7 +257,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return copyreg.__newobj__, (kind, *obj.args), vars(obj)  # type: ignore[attr-defined]
             if (kind.__module__, kind.__name__) == ("sqlite3", "Row"):
                 return reducers.make_row, (obj.keys(), tuple(obj))
-            if type(kind) is ABCMeta and kind in wrappers.MANAGERS:
+            if type(kind) is ABCMeta and kind in reducers.MANAGERS:
                 self._of_managers.add(id(vars(obj).get("func")))
             self.last = obj
             if id(kind) not in self._accepted:
@@ -384,7 +383,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             del slots["__annotations__"]
         code, space, *others = self._function_getnewargs(func)
         # A library's context manager must change the library's state, and not a copy of it.
-        library = wrappers.library_of(func) if id(func) in self._of_managers else None
+        library = reducers.library_of(func) if id(func) in self._of_managers else None
         if library is not None:
             space = self._defer(vars, (library,))
         reduced = engine._make_function, (code, space, *others), (state, slots)

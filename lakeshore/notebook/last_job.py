@@ -42,7 +42,7 @@ class LastJob:
         """Restore the variable from the default plane. It is undefined if the notebook has no job there."""
         if not self._is_needed():
             return
-        from lakeshore.operations.latest import latest_jobs  # most kernels never need it
+        from lakeshore.operations.runs import latest_jobs  # most kernels never need it
 
         plane = default_plane()
         notebook = notebook_path(self._shell)

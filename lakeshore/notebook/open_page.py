@@ -75,7 +75,7 @@ def _local_paragraphs(client: RemotePlane, link: str, words: str, *, is_open: bo
 
 
 def _local_page(plane: Plane) -> RemotePlane:
-    from lakeshore.server.local import local_page  # it imports starlette
+    from lakeshore.server.run import local_page  # it imports starlette
 
     return local_page(plane)  # type: ignore[arg-type]  # a plane that is not remote is a store
 

@@ -15,7 +15,7 @@ from lakeshore.operations.ownership import typed_key
 from lakeshore.operations.summary import listed_envelope
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.place import working_folder
-from lakeshore.planes.renaming import given_name
+from lakeshore.planes.search import given_name
 from lakeshore.wire.origin import Origin
 
 

@@ -21,8 +21,8 @@ from lakeshore.planes.base import capabilities, existing_row
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.owners import SHARED, user_of
-from lakeshore.planes.renaming import check_new_name, is_name_tag
 from lakeshore.planes.schedules import submissions_for
+from lakeshore.planes.search import check_new_name, is_name_tag
 from lakeshore.states import TRANSITIONS, State
 
 SCHEDULE_ACTIONS: Final = ("run", "pause", "resume", "remove")

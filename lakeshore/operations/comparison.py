@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.text import one_line
-from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import cell_text, column_texts
+from lakeshore.charts.picture import STYLES, Curve
 from lakeshore.metrics.names import Goal
 from lakeshore.operations.code_changes import CodeChange, code_changes
 from lakeshore.operations.continuations import continuation_notes

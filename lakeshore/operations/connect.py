@@ -156,26 +156,26 @@ def open_connection(host: str | None, *, forget: bool, yes: bool, **options: Any
     """Connect as `connect` does, and also describe the connection. The options are those of `set_up_host`."""
     block_local_plane()
     posix.require("connect", "Install lakeshore and Jupyter there, and connect again.")
-    from lakeshore.planes.ssh import remembered
     from lakeshore.planes.ssh.address import LOCAL, SshAddress
     from lakeshore.planes.ssh.command import Ssh
+    from lakeshore.planes.ssh.host import read_remembered, remember
 
     address = SshAddress.read(LOCAL if host is None else host)
     if forget:
-        remembered.save(address.name)
+        remember(address.name)
     if yes:
-        remembered.save(address.name, yes=True)
+        remember(address.name, yes=True)
     options["cd"] = address.directory if options["cd"] is None else options["cd"]
     is_plain = all(options[name] is None for name in (*_REMEMBERED, "slurm"))
     if is_plain and host is not None:
-        options |= _recalled(remembered.read(address.name), Ssh(address).report)
+        options |= _recalled(read_remembered(address.name), Ssh(address).report)
     if isinstance(options["gpus"], Iterable) and not isinstance(options["gpus"], str):
         options["gpus"] = ",".join(map(str, options["gpus"]))
     defaults: dict[str, Any] = {name: 1 for name in ("workers", "gpus_per_worker") if options[name] is None}
     connection = set_up_host(host, **options | defaults)
     if not is_plain:  # the cluster itself keeps each queue's --slurm, with its --setup
         given = {name: options[name] for name in _REMEMBERED if name != "setup" or options["slurm"] is None}
-        remembered.save(address.name, options=given, folder=working_folder())
+        remember(address.name, options=given, folder=working_folder())
     default.set_default_plane(connection.plane)
     return connection
 

@@ -21,7 +21,7 @@ from lakeshore.operations.summary import listed_envelope, name_of, outlined
 from lakeshore.planes.base import BasePlane
 from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.limits import name_in
-from lakeshore.planes.renaming import given_name
+from lakeshore.planes.search import given_name
 from lakeshore.planes.workers import has_died, is_traceable, local_pid
 from lakeshore.wire.origin import Origin
 

@@ -6,8 +6,8 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import cell_text
+from lakeshore.charts.picture import STYLES, Curve
 from lakeshore.metrics.numbers import Metric, as_float, is_finite
 from lakeshore.operations.ranking import Ranking
 from lakeshore.states import State

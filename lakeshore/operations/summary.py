@@ -26,8 +26,8 @@ from lakeshore.planes.base import OUTLINED_BYTES
 from lakeshore.planes.contract import Need, Plane
 from lakeshore.planes.kernel_queues import kernel_of
 from lakeshore.planes.limits import Limits
-from lakeshore.planes.renaming import given_name, is_name_tag
 from lakeshore.planes.requirements import PYTHON, Requirements
+from lakeshore.planes.search import given_name, is_name_tag
 from lakeshore.planes.workers import absence, problem_of
 from lakeshore.states import State
 from lakeshore.wire import resumable

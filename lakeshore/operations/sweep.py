@@ -28,7 +28,7 @@ from lakeshore.operations.frames import VALUE, frame_in, newest_of, starts_attem
 from lakeshore.operations.summary import run_time
 from lakeshore.planes.base import Newest
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
-from lakeshore.planes.renaming import given_name
+from lakeshore.planes.search import given_name
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.envelope import short_text
 from lakeshore.wire.last_changes import LastChange, last_changes_in

@@ -17,7 +17,7 @@ from lakeshore.errors import DispatchError
 from lakeshore.planes import protocol
 from lakeshore.planes.contract import Plane
 from lakeshore.planes.store.jobs import Store
-from lakeshore.server import content, files, holders, producer, sharing, worker
+from lakeshore.server import content, files, holders, producer, worker
 from lakeshore.server.context import ADMINS, Call, ServerContext
 from lakeshore.server.http import PROTOCOL, Refusal, in_json, refused
 from lakeshore.server.middleware import MEDIA, PATIENCE, Metrics, Middleware
@@ -50,7 +50,7 @@ class App:
             producer.WatchRoutes(self.context),
             content.ContentRoutes(self.context),
             holders.HolderRoutes(self.context),
-            sharing.SharingRoutes(self.context),
+            holders.SharingRoutes(self.context),
             stored_files,
             files.CodeRoutes(self.context),
             space,

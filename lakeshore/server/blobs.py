@@ -2,6 +2,11 @@
 
 The blob of a key is a small record that refers to the content by its SHA-256. An interrupted download
 therefore resumes with the same content, even if the key was overwritten. Paths never contain client input.
+
+Gives each owner a storage of their own under each name, so nobody reads or replaces another's file.
+
+A key that an owner's storage lacks is read from the common one, which has the files without an owner. The
+keys in `JOBS` are not divided, since each names its job.
 """
 
 from __future__ import annotations
@@ -15,7 +20,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -31,6 +36,8 @@ UPLOAD_SECONDS: Final = 86400.0
 """An upload that has received no data for this many seconds is removed."""
 _TIDY_SECONDS: Final = 3600.0
 _SWEEP_SECONDS: Final = 86400.0
+_SEPARATOR: Final = "\x1f"
+"""No request can name such a storage, because names have no control characters."""
 
 
 def hash_names(*names: str) -> str:
@@ -496,3 +503,20 @@ def _changed_at(info: dict[str, Any]) -> float:
         if isinstance(at, (int, float)):
             return float(at)
     return math.inf
+
+
+def owned(key: ObjectKey, owner: str | None) -> ObjectKey:
+    """Return an owner's version of a key."""
+    if owner is None:
+        return key
+    return replace(key, storage=f"{key.storage}{_SEPARATOR}{owner}")
+
+
+def common(key: ObjectKey) -> ObjectKey:
+    """Return the version of a key that has no owner."""
+    return replace(key, storage=key.storage.partition(_SEPARATOR)[0])
+
+
+def owner_of(key: ObjectKey) -> str | None:
+    """Return the owner whose storage has a key."""
+    return key.storage.partition(_SEPARATOR)[2] or None

@@ -44,7 +44,7 @@ from lakeshore.planes.protocol import (
     read_digest,
     read_range,
 )
-from lakeshore.server import access, file_owners
+from lakeshore.server import access, blobs
 from lakeshore.server.blobs import (
     UPLOAD_SECONDS,
     BlobStore,
@@ -440,8 +440,8 @@ class FileRoutes(Routes):
         key = grant.key
         use_storage = self._context.use_storage
         record = await use_storage(files.find, key)
-        if record is None and file_owners.owner_of(key) is not None:
-            key = file_owners.common(key)
+        if record is None and blobs.owner_of(key) is not None:
+            key = blobs.common(key)
             record = await use_storage(files.find, key)
         if record is None:
             raise Refusal("not_found", f"file {key.name!r} not found in storage {key.storage!r}.")
@@ -594,12 +594,12 @@ def _key_for(call: Call, key: ObjectKey) -> ObjectKey:
         call.plane.check_readable(id)
         # The files of a deleted job may remain for a while, and no row says whose they were.
         is_gone = not access.may_change(call.token, None) and call.plane.row_of(id) is None
-        return file_owners.owned(key, call.user) if is_gone else key
+        return blobs.owned(key, call.user) if is_gone else key
     id = call.body["invocation_id"]
     # A job reads its owner's keys. Sharing it shares none of the others.
     if id is None or (call.token is not None and call.token.role == "producer"):
-        return file_owners.owned(key, call.user)
-    return file_owners.owned(key, call.plane.owners_of([id]).get(id))
+        return blobs.owned(key, call.user)
+    return blobs.owned(key, call.plane.owners_of([id]).get(id))
 
 
 def _names(request: Request, header: str, digest: str, *, default: bool, weakly: bool = False) -> bool:

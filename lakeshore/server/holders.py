@@ -1,4 +1,4 @@
-"""The routes for holders: the worker slots that keep a notebook's process between its cells."""
+"""The routes that say who uses the workers: members, and notebooks that keep a process there."""
 
 from __future__ import annotations
 
@@ -34,6 +34,12 @@ RELEASE: Final = Fields(queue=_QUEUE, worker_id=_SLOT, process=_PROCESS)
 _SEARCHED_JOBS: Final = 1000
 """How many of the newest jobs in each state are searched for the cell that a process has run."""
 _CACHED_OWNERS: Final = 10_000
+_COUNT = Fields(queue=name(), owner=name(default=None), queued=whole(), running=whole())
+_CALLER = content_of(
+    user=name(default=None),
+    is_member=flag(),
+    may_start_workers=flag("Whether the token can start workers that run only its user's jobs."),
+)
 
 
 class HolderRoutes(Routes):
@@ -97,3 +103,24 @@ def _find_owner(plane: NamespaceStore, holder: Holder) -> str | None:
                 if wish is not None and wish.process == holder.process:
                     return job.get("owner")
     return None
+
+
+class SharingRoutes(Routes):
+    """The handlers of these routes, none of which changes anything."""
+
+    @serves(protocol.CALLER, rule=access.READS, answers=_CALLER)
+    async def caller(self, call: Call) -> dict[str, Any]:
+        """Return the user of a personal token, or null, and whether it may only change that user's work."""
+        is_member = not access.may_change(call.token, None)
+        return {"user": call.user, "is_member": is_member, "may_start_workers": is_member}
+
+    @serves(protocol.OWNERS, rule=access.READS, answers=content_of(owners=several(nested(_COUNT))))
+    async def owners(self, call: Call) -> dict[str, Any]:
+        """Count the queued and running jobs by queue and owner."""
+        counts = await self._context.read_repeatedly(call.plane.owner_counts)
+        return {"owners": [count._asdict() for count in counts]}
+
+    @serves(protocol.AHEAD, rule=access.READS, answers=content_of(count=whole(default=None)))
+    async def ahead(self, call: Call) -> dict[str, Any]:
+        """Count the queued jobs that start before a job, or return null unless it only needs a worker."""
+        return {"count": await self._context.read_repeatedly(call.plane.jobs_ahead, call.names["id"])}

@@ -38,10 +38,9 @@ from lakeshore.planes.contract import (
     invocation_of,
 )
 from lakeshore.planes.store import division, journals
-from lakeshore.planes.store.choice import Affinity, JobVersions
+from lakeshore.planes.store.choice import Affinity, JobVersions, QueueHolders
 from lakeshore.planes.store.division import PersonalWorkers
 from lakeshore.planes.store.engine import CLOSED, RESERVED, Row, Transaction
-from lakeshore.planes.store.holders import QueueHolders
 from lakeshore.planes.store.inventories import Inventories
 from lakeshore.planes.store.jobs import Store
 from lakeshore.planes.store.lists import ALL

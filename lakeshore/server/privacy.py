@@ -18,9 +18,8 @@ from lakeshore.operations.summary import outlined
 from lakeshore.planes.contract import RESULT_SUFFIX, JobRow, invocation_of
 from lakeshore.planes.owners import SUBMITTER, WITHHELD, may_read, privacy_of
 from lakeshore.planes.protocol import PRIVATE
-from lakeshore.planes.renaming import is_name_tag
 from lakeshore.planes.schedules import NOTICE, Schedule
-from lakeshore.planes.search import Search
+from lakeshore.planes.search import Search, is_name_tag
 from lakeshore.planes.store.changes import Span
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.server.cache import QueryCache

@@ -7,6 +7,7 @@ Other requests are allowed to finish.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
 import errno
 import logging
@@ -23,13 +24,15 @@ import uvicorn
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from lakeshore.errors import PlaneUnavailable
-from lakeshore.server.app import App
+from lakeshore.planes.http import HttpDispatch
+from lakeshore.planes.store.jobs import Store
+from lakeshore.server.app import App, create_app
+from lakeshore.server.options import Options
 
 try:
     import resource
 except ImportError:  # Windows has no resource limits
     resource = None  # type: ignore[assignment]
-
 _BACKLOG: Final = 2048
 _ACCEPTED: Final = 32
 """Connections accepted per batch. Old ones are closed between batches, before file descriptors run out."""
@@ -39,12 +42,13 @@ _RESERVED_FILES: Final = 200
 _DRAIN_SECONDS: Final = 20
 _REST_SECONDS: Final = 30.0
 """How long the rest of a rejected body is read and discarded, so that its sender receives the response."""
-
 _READ_BYTES: Final = 256 * 1024
 """The read size of asyncio. Each read allocates it, so only a large body gets `_LARGE_READ_BYTES`."""
 _LARGE_READ_BYTES: Final = 1024 * 1024
 _JOINED_BYTES: Final = 64 * 1024
 """A larger body is sent separately from its headers, to avoid copying it."""
+_clients: Final[dict[Store, HttpDispatch]] = {}
+_servers: Final = contextlib.ExitStack()
 
 
 def listen(host: str, port: int) -> socket.socket:
@@ -450,3 +454,22 @@ def ambiguity(
     if sum(name == b"host" for name, _ in headers) > 1:
         return "Host: expected one header, got several."
     return None
+
+
+# The `threading` hook is private, but `atexit` handlers would run only after the server's threads exit.
+getattr(threading, "_register_atexit", atexit.register)(_servers.close)
+
+
+def local_page(store: Store) -> HttpDispatch:
+    """Serve a store on a free port of 127.0.0.1 until the process exits, and return an authorized client.
+
+    Later calls return the same client. Its token is never stored. Any Host header is accepted, because
+    requests may come through a proxy such as Jupyter's.
+    """
+    if store not in _clients:
+        app = create_app(store, Options(hosts=("*",)))
+        url = _servers.enter_context(background(app))
+        token = app.context.tokens.lend(ns=store._ns, role="producer")
+        _clients[store] = HttpDispatch(url, token=token, namespace=store._ns)
+        _servers.callback(_clients[store].close)
+    return _clients[store]

@@ -29,7 +29,7 @@ from lakeshore.planes.deadline import in_thread
 from lakeshore.planes.file_checks import CHECK_FILES, CHECK_SECONDS, FileCheck
 from lakeshore.planes.files import FILES, JOBS, job_of
 from lakeshore.planes.space import JobSize, Removal, Space
-from lakeshore.server import access, file_owners
+from lakeshore.server import access, blobs
 from lakeshore.server.blobs import BlobStore, ObjectKey, hash_names
 from lakeshore.server.cache import QueryCache
 from lakeshore.server.context import PRODUCERS, WORKERS, Call, Routes, Rule, ServerContext, serves
@@ -422,7 +422,7 @@ class JobFiles:
         for files in self._by_digest.values():
             twins = _jobs_by_key(files)
             for n, file in enumerate(files):
-                if file_owners.common(file.key).storage == FILES:
+                if blobs.common(file.key).storage == FILES:
                     files[n] = file._replace(job=self._writer_of(file, twins))
         return self
 
@@ -436,7 +436,7 @@ class JobFiles:
     def jobs_of(self, owner: str) -> set[str]:
         """Return the jobs that have written the latest versions of an owner's keys."""
         every = (file for files in self._by_digest.values() for file in files)
-        return {file.job for file in every if file.job and file_owners.owner_of(file.key) == owner}
+        return {file.job for file in every if file.job and blobs.owner_of(file.key) == owner}
 
     def jobs_with_own_keys(self) -> set[str]:
         """Return the jobs that have files for `fetch`."""

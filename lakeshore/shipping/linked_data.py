@@ -8,6 +8,11 @@ own, and comes back. Only a directory with very many files is linked as a whole.
 If the workers are not known, the files are sent too, and a worker that can follow the links ignores them.
 Otherwise the manifest lists them as not sent. A worker that cannot follow the links then stops a job that
 uses one, as it does for any other missing file.
+
+`Readers`: tell whether the workers of a queue can read a file of this machine where it is.
+
+The answers err towards no. They use only the modes of files, so neither root's rights nor an access control
+list count, and they need Linux.
 """
 
 # ruff: noqa: PTH114, PTH116, PTH120 - strings are faster than `pathlib`, and a data set has many files
@@ -18,22 +23,31 @@ import copy
 import functools
 import os
 import posixpath
+import re
+import stat
 from collections import defaultdict
 from collections.abc import Callable, Container, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from lakeshore.base.file_names import is_usable_path
+from lakeshore.planes.contract import WorkerRow
+from lakeshore.planes.workers import local_pid
 from lakeshore.shipping.file_choice import Choice
 from lakeshore.shipping.hidden import HiddenFiles
 from lakeshore.shipping.manifest import MODEST_FILES, ListedFile, Manifest
 from lakeshore.shipping.outside_files import Boundary
-from lakeshore.shipping.readers import Account, Readers
 from lakeshore.wire.content import name_of
 from lakeshore.wire.large import Source
 
 _LEAST_BYTES: Final = 1024 * 1024
 """Less data behind one link is sent anyway. Such a job can run anywhere, with the submitted version."""
+_READ: Final = stat.S_IROTH
+_ENTER: Final = stat.S_IXOTH
+_WITHOUT_LINKS: Final = re.compile(r"0\.[0-5]\b|$")
+"""The versions whose workers ignore `Manifest.in_place`."""
+_Mounts = frozenset[tuple[str, str, str]]
+"""The mount point, device and root of each file system, as proc_pid_mountinfo(5) has them."""
 
 
 class Link(NamedTuple):
@@ -178,3 +192,88 @@ def add_links(manifest: Manifest, links: Mapping[str, Link]) -> None:
         elif not link.is_folder and name not in manifest.files:
             manifest.listed[name] = ListedFile(link.size_bytes, link.modified_at)
     manifest.folders = sorted(folders)
+
+
+class Account(NamedTuple):
+    """The identity of a worker's process, and the file systems that it sees."""
+
+    user: int
+    groups: frozenset[int]
+    mounts: _Mounts
+
+    @classmethod
+    def of(cls, pid: int) -> Self:
+        """Describe a process, or raise `OSError`."""
+        lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
+        status = {name: value.split() for name, _, value in (line.partition(":") for line in lines)}
+        groups = frozenset(map(int, [status["Gid"][-1], *status.get("Groups", ())]))
+        return cls(int(status["Uid"][-1]), groups, _mounts_of(pid))
+
+    def may(self, bits: int, found: os.stat_result) -> bool:
+        """Return whether a file's mode grants some rights, which are given as the bits for others."""
+        mode = found.st_mode
+        if found.st_uid == self.user:
+            mode >>= 6
+        elif found.st_gid in self.groups:
+            mode >>= 3
+        return mode & bits == bits
+
+
+def accounts_of(workers: Sequence[WorkerRow]) -> frozenset[Account]:
+    """Return the accounts of some workers, or none if any of them cannot use this machine's files."""
+    accounts = set()
+    for worker in workers:
+        pid = local_pid(worker["worker_id"])
+        if pid is None or _WITHOUT_LINKS.match(worker.get("version") or ""):
+            return frozenset()
+        try:
+            accounts.add(Account.of(pid))
+        except OSError:
+            return frozenset()
+    return frozenset(accounts)
+
+
+class Readers:
+    """Answers for all of some accounts, or optimistically for reading if there are none.
+
+    Paths must be absolute, and contain no links.
+    """
+
+    def __init__(self, accounts: frozenset[Account]) -> None:
+        self._accounts = accounts
+        self._can_enter = functools.cache(self._examine)
+        own = _mounts_of(os.getpid()) if accounts else frozenset()
+        # A container or a hardened service has other files below these mount points.
+        self._unshared = {_unescaped(point) for each in accounts for point, *_ in each.mounts ^ own}
+        self._points = self._unshared | {_unescaped(point) for point, *_ in own}
+
+    def can_read(self, path: str, found: os.stat_result) -> bool:
+        """Return whether they can read a file, or list a directory."""
+        folder = path if stat.S_ISDIR(found.st_mode) else path.rpartition("/")[0] or "/"
+        return self._can_enter(folder) and self._is_shared(path) and self._may(_READ, found)
+
+    def can_write(self, found: os.stat_result) -> bool:
+        """Return whether they can write to a file or directory that they can reach."""
+        return bool(self._accounts) and self._may(stat.S_IWOTH, found)
+
+    def _may(self, bits: int, found: os.stat_result) -> bool:
+        return all(account.may(bits, found) for account in self._accounts)
+
+    def _examine(self, folder: str) -> bool:
+        path = Path(folder)
+        return all(self._may(_ENTER, each.stat()) for each in (path, *path.parents))
+
+    def _is_shared(self, path: str) -> bool:
+        """Return whether all accounts have this process's file system at a path."""
+        while self._unshared and path and path not in self._points:
+            path = path.rpartition("/")[0]
+        return (path or "/") not in self._unshared
+
+
+def _mounts_of(pid: int) -> _Mounts:
+    lines = os.fsdecode(Path(f"/proc/{pid}/mountinfo").read_bytes()).split("\n")
+    return frozenset((fields[4], fields[2], fields[3]) for line in lines if (fields := line.split(" "))[4:])
+
+
+def _unescaped(point: str) -> str:
+    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), point)

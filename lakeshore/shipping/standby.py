@@ -25,9 +25,9 @@ from lakeshore.planes.default import agent_url
 from lakeshore.planes.owners import user_of
 from lakeshore.planes.place import machine_id
 from lakeshore.planes.workers import is_gone, local_pid
+from lakeshore.shipping.linked_data import Account, accounts_of
 from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, MOST_FILES
 from lakeshore.shipping.moved_paths import Move, moved
-from lakeshore.shipping.readers import Account, accounts_of
 
 Kind = Literal["cell", "function", "notebook"]
 PRUNED: Final = (

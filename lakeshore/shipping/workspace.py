@@ -35,7 +35,7 @@ from lakeshore.shipping.manifest import (
 )
 from lakeshore.shipping.moved_paths import Move, moved
 from lakeshore.shipping.moved_values import MoveCall, move_call
-from lakeshore.shipping.outside_lookups import OutsideLookups
+from lakeshore.shipping.outside_files import OutsideLookups
 from lakeshore.shipping.own_folders.layout import JobFolder
 from lakeshore.shipping.own_folders.paths import shared_path
 from lakeshore.shipping.own_folders.running import SweptJob, own_folder, tree_for

@@ -48,11 +48,10 @@ from lakeshore.worker.programs.attempt import Attempt
 from lakeshore.worker.reporting.written_keys import record_keys
 from lakeshore.worker.running import gpu_memory, loading
 from lakeshore.worker.running.folders import Folders
-from lakeshore.worker.running.outputs import JobOutputs
 from lakeshore.worker.running.results import Packer, Results
 from lakeshore.worker.running.resuming import Checkpointer, run_resuming
 from lakeshore.worker.running.state import RunState
-from lakeshore.worker.running.uploads import Uploads
+from lakeshore.worker.running.uploads import JobOutputs, Uploads
 from lakeshore.worker.sigterm_effects import watch
 
 if TYPE_CHECKING:

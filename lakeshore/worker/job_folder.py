@@ -1,19 +1,29 @@
-"""The directory of the notebook that submitted a job, and the note of a job that cannot run there."""
+"""The directory of the notebook that submitted a job, and the note of a job that cannot run there.
+
+The directories from which this account has run cells as jobs, so that a moved project can be recognized.
+
+The records are in LAKESHORE_HOME, because a file in the project would be copied with it.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import json
 import os
 import socket
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from lakeshore import settings
 from lakeshore.base import homes
+from lakeshore.base.file_version import modified_at
+from lakeshore.base.same_files import UNUSABLE_HOME
 from lakeshore.planes.paths import has_files_of
-from lakeshore.planes.place import is_this_machine, short_id, working_folder
+from lakeshore.planes.place import environment_id, is_this_machine, short_id, working_folder
 from lakeshore.wire.envelope import Envelope
 from lakeshore.wire.job_config import JobConfig
 from lakeshore.wire.origin import Origin
-from lakeshore.worker import used_folders
 
 
 class Displacement(NamedTuple):
@@ -53,7 +63,7 @@ def displacement_of(job: Envelope) -> Displacement | None:
 
 def _problem_of(folder: str) -> str | None:
     """Return why this process cannot work in a directory of this machine, or None if it can."""
-    if used_folders.is_gone(folder):
+    if is_gone(folder):
         return "no longer exists, or is hidden from the worker"
     if not (os.access(folder, os.X_OK) and Path(folder).is_dir()):
         return "cannot be entered by the worker's account (permission denied)"
@@ -106,15 +116,15 @@ def why_refused(cfg: JobConfig, *, has_started: bool, is_automatic: bool) -> str
     has_folder = folder_of(cfg) is not None
     if not origin.folder or (has_folder and not has_started) or not has_files_of(origin.machine):
         return None
-    used = next(used_folders.recorded(origin.folder), None)
+    used = next(recorded_folders(origin.folder), None)
     if has_folder:
         is_refused = used is not None and used.is_replaced()
     elif used is not None and used.is_here() and not has_started:
         is_refused = False  # the worker runs in the same project under its new name
     else:
         # Another account or container may never have had the directory.
-        is_own = is_this_machine(origin.machine) and cfg["origin"].get("account") == used_folders.account_id()
-        is_refused = (is_automatic or is_own) and used_folders.is_gone(origin.folder)
+        is_own = is_this_machine(origin.machine) and cfg["origin"].get("account") == account_id()
+        is_refused = (is_automatic or is_own) and is_gone(origin.folder)
     if not is_refused:
         return None
     return (
@@ -134,7 +144,7 @@ def why_elsewhere(job: Envelope) -> str | None:
     if not (origin.folder and origin.machine):
         return None
     if has_files_of(origin.machine):
-        problem = "no longer exists" if used_folders.is_gone(origin.folder) else "cannot be entered"
+        problem = "no longer exists" if is_gone(origin.folder) else "cannot be entered"
         return f"the directory {origin.folder} {problem}, so this job runs in {_here()}"
     # A cell of `run` is observed, and says this only if it writes. The tasks of a pool have no source.
     return on_other_machine() if origin.source and not origin.process else None
@@ -159,3 +169,70 @@ def _origin_in(cfg: JobConfig) -> Origin:
 
 def _here() -> str:
     return working_folder() or "the worker's directory"
+
+
+class UsedFolder(NamedTuple):
+    """A kernel's working directory. The id of its `environment` changes too if a ``.venv`` moves with it."""
+
+    path: str
+    environment: str
+    inode: int
+
+    def is_here(self) -> bool:
+        """Return whether this seems to be the working directory. A device's number may change at a reboot."""
+        if _inode_of(".") != self.inode:
+            return False
+        return _inode_of(self.path) != self.inode or Path().samefile(self.path)  # else it is on another disk
+
+    def is_replaced(self) -> bool:
+        """Return whether another directory has the path, and a kernel has used this one under a new name."""
+        if _inode_of(self.path) in (self.inode, None):
+            return False
+        return any(each.inode == self.inode == _inode_of(each.path) for each in recorded_folders())
+
+
+def is_gone(path: str) -> bool:
+    """Return whether nothing is at a path. A lack of permission does not show that."""
+    try:
+        Path(path).stat()
+    except OSError as error:
+        return isinstance(error, (FileNotFoundError, NotADirectoryError))
+    return False
+
+
+def account_id() -> str:
+    """Return an id of this process's account on its machine."""
+    return short_id(os.path.expanduser("~"))  # noqa: PTH111 - it raises no error
+
+
+def _inode_of(path: str) -> int | None:
+    with contextlib.suppress(OSError):
+        return Path(path).stat().st_ino
+    return None
+
+
+def record_folder(path: str) -> None:
+    """Record a kernel's directory, if that is possible."""
+    with contextlib.suppress(*UNUSABLE_HOME):
+        used = UsedFolder(path, environment_id(), Path(path).stat().st_ino)
+        file = _records() / f"{short_id(path)}-{used.environment}"
+        for folder in file.parent.parent, file.parent:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file.write_text(json.dumps(used), "ascii")
+
+
+def recorded_folders(path: str | None = None) -> Iterator[UsedFolder]:
+    """Yield the records of one path or of all, starting with the most recent."""
+    files = []
+    with contextlib.suppress(*UNUSABLE_HOME):
+        files = list(_records().glob("*" if path is None else f"{short_id(path)}-*"))
+    for file in sorted(files, key=lambda file: -modified_at(file, 0.0)):
+        try:
+            used = UsedFolder(*json.loads(file.read_bytes()))
+        except (OSError, ValueError, TypeError):  # another kernel is writing it
+            continue
+        yield used
+
+
+def _records() -> Path:
+    return settings.read().home / "used-folders"

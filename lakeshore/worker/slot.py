@@ -6,7 +6,10 @@ An error in a job is recorded as the job's outcome. If the plane is unavailable,
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
+import shutil
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -15,10 +18,13 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from lakeshore import settings, wire
+from lakeshore.base.gpu_reports import GpuReport
+from lakeshore.base.gpus import Assignment, devices
 from lakeshore.base.locks import Lock
 from lakeshore.base.patching import tolerating
 from lakeshore.base.retry import Backoff, poll_until
 from lakeshore.errors import ClaimLost, DispatchError, PlaneUnavailable
+from lakeshore.inventory import Inventory, current_inventory
 from lakeshore.planes import minimal
 from lakeshore.planes.base import capabilities, end_each
 from lakeshore.planes.contract import CHECKPOINT_SUFFIX, Claimed, ClaimSpec, Ended, Ending, Plane
@@ -30,8 +36,9 @@ from lakeshore.worker import lost_work, time_limit
 from lakeshore.worker.batching import Batching
 from lakeshore.worker.children.keeper import Keeper
 from lakeshore.worker.heartbeat import Heartbeat, RunningJob, is_permanent, retry_while_unavailable
-from lakeshore.worker.inventory import InventoryReport
+from lakeshore.worker.notebook_names import notebook_in
 from lakeshore.worker.options import DefaultRetries, Event, WorkerOptions
+from lakeshore.worker.os_process import shell
 from lakeshore.worker.outcome import (
     NO_OPTIONS,
     PROCESS_DIED,
@@ -54,8 +61,8 @@ _HEAD_START: Final = 0.005
 """The seconds that the flusher leaves a due batch to the slot, whose commit also claims the next jobs."""
 _PROBE_SECONDS: Final = 3.0
 """The timeout of one probe of an unavailable control plane. The worker checks for a drain between probes."""
-
 _log = logging.getLogger("lakeshore.worker")
+_DETECT_SECONDS: Final = 2.0
 
 
 class Runner(Protocol):
@@ -600,3 +607,51 @@ def _ended(done: _Finished, end: Ending, *, cancelled: bool) -> Event:
     if isinstance(end.error, dict):
         detail = f"{end.error.get('type')}: {end.error.get('message')}".splitlines()[0][:300]
     return Event("ended", claimed.id, claimed.queue, claimed.attempt, done.name, what, detail, done.seconds)
+
+
+class _Gpus:
+    """The GPUs of this process. A driver can take seconds to answer, so a thread asks it."""
+
+    def __init__(self) -> None:
+        self.names: tuple[str, ...] = ()
+        self.reports: tuple[GpuReport, ...] = ()
+        self.is_known = threading.Event()
+        if shutil.which("nvidia-smi") is None:
+            self._detect()
+        else:
+            threading.Thread(target=self._detect, name="lakeshore-gpus", daemon=True).start()
+
+    def _detect(self) -> None:
+        if Assignment.of() is not None:  # otherwise nothing suggests that the worker's jobs use a GPU
+            with contextlib.suppress(ValueError):
+                found = devices.identified_gpus()
+                self.reports = tuple(GpuReport(gpu.id, gpu.number, gpu.product) for gpu in found)
+        self.names = current_inventory().with_gpus().gpus
+        self.is_known.set()
+
+
+_gpus = functools.cache(_Gpus)
+
+
+class InventoryReport:
+    """The inventory of one slot, which the plane stores with the slot's next claim."""
+
+    def __init__(self, plane: Plane, worker_id: str) -> None:
+        self._plane, self._worker_id = capabilities(plane), worker_id
+        self._last: tuple[Inventory, tuple[str, ...]] | None = None
+
+    def update(self) -> None:
+        """Report the inventory if it has changed."""
+        if self._last is None and Assignment.of() is not None:
+            _gpus().is_known.wait(_DETECT_SECONDS)  # after this claim, the next may be hours away
+        inventory, gpus = now = current_inventory(), _gpus().names
+        if now != self._last:
+            self._last = now
+            notebook = notebook_in(getattr(shell(), "user_ns", {})) or ""
+            self._plane.describe_worker(
+                self._worker_id, replace(inventory, gpus=gpus, gpu_reports=_gpus().reports, notebook=notebook)
+            )
+
+    def close(self) -> None:
+        """Stop reporting."""
+        self._plane.describe_worker(self._worker_id, None)

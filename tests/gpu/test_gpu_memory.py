@@ -138,7 +138,7 @@ def busy():
     lab.note("panel", re.findall(r"GPU.{0,120}", re.sub(r"<[^>]*>", " ", notebook.panel))[-3:])
     for command in ("show job", "stack job", "status", "workers", "doctor"):
         lab.note(command, notebook.ok(f"%lakeshore {command}").text[-2500:])
-    notebook.ok("from lakeshore.base.gpus.survey import survey")
+    notebook.ok("from lakeshore.base.gpus.load import survey")
     assert lab.note("survey", notebook.value("survey(os.environ)"))[0][4]
     assert lab.figures["panel"] and "busy" in lab.figures["stack job"]
 

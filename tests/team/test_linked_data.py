@@ -13,9 +13,9 @@ from support.team import CLI, Lab
 from support.waiting import wait_until
 
 from lakeshore import LakeshoreError
+from lakeshore.shipping.linked_data import Account, accounts_of
 from lakeshore.shipping.manifest import MODEST_FILES
 from lakeshore.shipping.owner_trees.tree import take_links
-from lakeshore.shipping.readers import Account, accounts_of
 from lakeshore.shipping.shipment import Shipment
 from lakeshore.shipping.standby import StandbyLimits
 

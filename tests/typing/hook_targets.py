@@ -4,12 +4,12 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from lakeshore.base import hooks, once_hooks
+    from lakeshore.calls.collecting import reduce
     from lakeshore.calls.earlier import Earlier, after_pickles
     from lakeshore.calls.environment import file_of_variables, has_variables
     from lakeshore.calls.job import ParcelCall
     from lakeshore.calls.rerun import rerun
     from lakeshore.calls.sending import describe, resume_option
-    from lakeshore.calls.subprocesses import reduce
     from lakeshore.cell_jobs.fetch import bring_back_all
     from lakeshore.cell_jobs.reuse.call_identity import identify
     from lakeshore.cell_jobs.submitted import submit_cell

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.stored_code import check_python
@@ -19,7 +20,6 @@ from lakeshore.cell_jobs.client.apply_result import (
     with_known_lines,
 )
 from lakeshore.cell_jobs.client.inputs import Inputs, JobOptions, collect_reachable
-from lakeshore.cell_jobs.client.resend import lacked_paths
 from lakeshore.cell_jobs.client.session import session_of
 from lakeshore.cell_jobs.client.unloaded import LoadedMark, Mark, changed_by, is_same_cell
 from lakeshore.cell_jobs.held.download import held_digest_of
@@ -43,14 +43,18 @@ from lakeshore.functions.transport import check_runtime
 from lakeshore.notebook.interrupts import uninterrupted
 from lakeshore.notebook.job_refs import envelope_of
 from lakeshore.notebook.notes import listed
-from lakeshore.planes.contract import Plane
+from lakeshore.operations.stored import StoredFacts
+from lakeshore.planes.contract import JobRow, Plane
 from lakeshore.planes.space import check_variables
+from lakeshore.shipping.outside_files import missed_paths
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.origin import is_submitted_cell
 from lakeshore.wire.parcel_records import Kind, Record, label_of, records_from_stored
 
 KEPT: Final = "_lakeshore_replaced"
 """The variable with the notebook's own values that the last load has replaced, by name."""
+_MOST_SECONDS: Final = 60.0
+"""After a longer job, the user would rather have its variables so far."""
 
 
 class BackgroundLoad:
@@ -517,3 +521,18 @@ class _OwnRecords:
         ]
         for number in numbers:
             table.add(own.objects[number])
+
+
+def lacked_paths(stored: StoredFacts) -> list[str]:
+    """Return the paths that a job has used, and that only this machine has. See `Wanted.add`."""
+    return sorted({*stored.missing, *missed_paths(Path.cwd(), stored.sought)})
+
+
+def is_repeatable(row: JobRow, stored: Stored, inputs: Inputs) -> bool:
+    """Return whether a finished job can be replaced by another, as if it had never run."""
+    if row["state"] == State.CANCELLED or stored.written or stored.removed:
+        return False
+    has_started = stored.hardware is not None
+    if has_started and inputs.job_inputs.groups:  # it may have changed variables that only its worker has
+        return False
+    return (row["finished_at"] or 0.0) - (row["started_at"] or 0.0) < _MOST_SECONDS or not has_started

@@ -17,7 +17,7 @@ from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import nearest, size, some, timestamp
-from lakeshore.cell_jobs.client import background, collector, resend
+from lakeshore.cell_jobs.client import background, background_load, collector
 from lakeshore.cell_jobs.client import code as cell_code
 from lakeshore.cell_jobs.client.apply_result import (
     REPLACED,
@@ -74,12 +74,12 @@ from lakeshore.shipping.project import Wanted
 from lakeshore.states import TERMINAL, State
 from lakeshore.wire.large import LARGE
 from lakeshore.wire.parcel_records import ERROR, FRAMES, VALUE
-from lakeshore.worker import used_folders
+from lakeshore.worker import job_folder
 from lakeshore.worker.outcome import OUT_OF_GPU_MEMORY
 from lakeshore.worker.running.missing_software import ON_SHARED_WORKER
 
 _MANY_MODULES: Final = 200
-_record_folder: Final = functools.lru_cache(maxsize=1)(used_folders.record)
+_record_folder: Final = functools.lru_cache(maxsize=1)(job_folder.record_folder)
 """Lets a worker recognize that a job's directory has been moved."""
 _UNCHANGED: Final = "the job stored no variables, so the notebook's variables are unchanged"
 
@@ -145,9 +145,9 @@ class Run:
         self._session.unloaded.forget(id)
         environment.discard(id, may_be_requeued=row["state"] != State.SUCCEEDED)
         wanted = self._session.wanted[cell.key.tag]
-        lacked = resend.lacked_paths(stored)
+        lacked = background_load.lacked_paths(stored)
         if wanted.add(lacked):
-            if resend.is_repeatable(row, stored, inputs):
+            if background_load.is_repeatable(row, stored, inputs):
                 status.notes = [f"the job needs {some(lacked)}, so the cell runs again"]
                 status.show(row, last=True)
                 return Run(self._shell, self._options, self._plane).run(header, body, number)
@@ -204,13 +204,13 @@ class Run:
         last_job = self._session.unloaded.last_job_of(key)
         is_hosted = host.placement() is not None
         if last_job is not None and (is_hosted or user_of(plane)):  # nobody has followed it to its end
-            wanted.add(resend.lacked_paths(StoredFacts.of(plane, last_job)))
+            wanted.add(background_load.lacked_paths(StoredFacts.of(plane, last_job)))
         may_retry = options.retries != 0
         job_options = JobOptions(
             options.env, may_retry, is_hosted, wanted=wanted, shares_files=options.share_files
         )
         place = origin(shell, number=number, source=f"{header}\n{body}")
-        place["account"] = used_folders.account_id()
+        place["account"] = job_folder.account_id()
         if isinstance(key.id, str):
             place["cell_id"] = key.id
         self._held_variables.tidy()

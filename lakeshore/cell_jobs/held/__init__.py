@@ -6,5 +6,5 @@ plain cell can therefore see an outdated value. `statements` fetches what a stat
 and any other use of a placeholder fetches its value too.
 
 `variables` records the groups and placeholders, `job_results` adds those of a job, and `download` fetches a
-group. `deletions` tells a worker what it can free.
+group. `statements` tells a worker what it can free.
 """

@@ -65,10 +65,10 @@ class StatementHook:
 
     def _report_deletions(self) -> None:
         if self.held_variables is not None:
-            from lakeshore.cell_jobs.held import deletions  # only needed once a job has run
+            from lakeshore.cell_jobs.held import statements  # only needed once a job has run
 
             with tolerating("tell the worker about deleted variables"):
-                deletions.report(self.held_variables)
+                statements.report(self.held_variables)
 
     def _is_users_cell(self, result: Any) -> bool:
         return result is not None and self._requests is not None and self._requests.is_users_cell(result.info)

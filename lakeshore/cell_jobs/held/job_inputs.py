@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lakeshore import settings
-from lakeshore.cell_jobs.held import deletions
+from lakeshore.cell_jobs.held import statements
 from lakeshore.cell_jobs.held.placeholder import Placeholder, claim_of
 from lakeshore.cell_jobs.held.variables import Claim, Group, HeldVariables, Link
 from lakeshore.cell_jobs.reuse.cell_identity import HeldDigests, held_digest
@@ -245,7 +245,7 @@ class JobInputs:
                 after = None
         self.plan = plan
 
-        remaining = deletions.remaining(self._held_variables, link, groups, after)
+        remaining = statements.remaining(self._held_variables, link, groups, after)
         unread = {name for names in remaining["held"].values() for name in names} - self.claims.keys()
         return Residency(
             **remaining,
@@ -286,7 +286,7 @@ class JobInputs:
         mirror = self.link.mirror
         pinned = [obj for group in groups for obj in group.base]
         # The cell could not free the live copy of a variable that it replaces, so that is freed first.
-        variables = deletions.roots(self._held_variables, modules, without=self._overwritten)
+        variables = statements.roots(self._held_variables, modules, without=self._overwritten)
         sent = [table.objects[number] for number in table.without_parts()]
         mirror.sweep([*sent, *pinned, *variables])
         ahead = {id(obj) for group in self.groups if group.epoch is mirror.epoch for obj in group.outdated()}

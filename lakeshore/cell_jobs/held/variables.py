@@ -45,7 +45,7 @@ class Link:
     uses_gpu, awaits_job : bool
         Whether a job has used a GPU, and whether one was submitted after the last result arrived.
     named, reporter
-        The `id` of each variable's value that the process may have, and the last thread of `deletions`.
+        The `id` of each variable's value that the process may have, and the thread that last reported some.
     """
 
     plane: Plane

@@ -10,7 +10,7 @@ Only the resource is created again, from the calls that made it. No statement of
 `search`       Finds the credentials in a client.
 `credentials`  Replaces them with references in every pickle, and resolves those.
 `lending`      What happens to clients and their files before and after a job.
-`of_calls`     Sends them with a submitted call. `received` collects them in its job.
+`of_calls`     Sends them with a submitted call. `kinds` collects them in its job.
 `idle`         The semaphores and pools that accompany clients.
 `standard`     The standard library's clients, with `sqlite`, `cursors` and `tls`.
 =============  =========================================================================================

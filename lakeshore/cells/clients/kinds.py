@@ -6,15 +6,18 @@ import contextlib
 import functools
 import weakref
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeVar
 
 from lakeshore.base.integrations import libraries
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.integrations.registry import package_of
-from lakeshore.cells.clients import received
 from lakeshore.cells.clients.places import Place
 
 T = TypeVar("T")
+DRIVERS: Final = Feature[Callable[[Any], Any]]("clients")
+"""For the classes that wrap a driver's connection, the function that returns it, or None if it is closed."""
+collected: Final[ContextVar[list[Any] | None]] = ContextVar("lakeshore_received_clients", default=None)
 
 
 class Client(NamedTuple):
@@ -82,7 +85,7 @@ def has_own_pickle(obj: object) -> bool:
 def remember_loaded(client: T) -> T:
     """Add an object to `known` and `loaded`, and return it."""
     loaded[id(client)] = client
-    return remember(received.add(client))
+    return remember(add_received(client))
 
 
 def with_kinds(clients: list[Any] | None = None) -> list[tuple[Any, Client]]:
@@ -123,3 +126,11 @@ def _is_untouched(value: object, owner: object) -> bool:
         if callable(getattr(type(value), name, None)):
             return False
     return True
+
+
+def add_received(client: T) -> T:
+    """Record that this thread has loaded a client, and return the client."""
+    clients = collected.get()
+    if clients is not None:
+        clients.append(client)
+    return client

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from lakeshore.base.patching import tolerating
-from lakeshore.cells.clients import credentials, kinds, places, received
+from lakeshore.cells.clients import credentials, kinds, places
 from lakeshore.errors import TransportError
 
 
@@ -38,7 +38,7 @@ def follow_returned_files() -> None:
 def check_committed(clients: list[Any] | None) -> None:
     """Raise if a call has left rows uncommitted in some clients, or in any. A kernel could still commit."""
     for client, kind in kinds.with_kinds(clients):
-        driver_of = received.DRIVERS.for_class(type(client))
+        driver_of = kinds.DRIVERS.for_class(type(client))
         db = driver_of(client) if driver_of else kind.database(client) and client
         if isinstance(db, sqlite3.Connection) and db.in_transaction and db.total_changes:
             raise TransportError(

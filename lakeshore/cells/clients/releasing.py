@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from lakeshore.base.patching import Assigned, tolerating
-from lakeshore.cells.clients import kinds, received
+from lakeshore.cells.clients import kinds
 
 
 @contextlib.contextmanager
@@ -16,7 +16,7 @@ def at_end(note: Callable[[str], object]) -> Iterator[None]:
     """Load and run a call in the block."""
     clients: list[Any] = []
     try:
-        with Assigned(received.collected, clients):
+        with Assigned(kinds.collected, clients):
             yield
     finally:
         for client, kind in reversed(kinds.with_kinds(clients)):
@@ -27,7 +27,7 @@ def at_end(note: Callable[[str], object]) -> Iterator[None]:
 def _release(client: Any, kind: kinds.Client, note: Callable[[str], object]) -> None:
     """Complete a client's files. Until the garbage collector closed it, it could keep a database locked."""
     kind.settle(client)
-    driver_of = received.DRIVERS.for_class(type(client))
+    driver_of = kinds.DRIVERS.for_class(type(client))
     if driver_of is None and kind.database(client) is None:
         return
     db = client if driver_of is None else driver_of(client)

@@ -20,7 +20,7 @@ from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from lakeshore.analysis.modules import is_users_module
 from lakeshore.base.patching import Patches
-from lakeshore.cells.clients import calls, received
+from lakeshore.cells.clients import calls, kinds
 from lakeshore.cells.clients.calls import Recorded
 from lakeshore.cells.clients.cursors import Cursor
 from lakeshore.cells.clients.kinds import Client, remember
@@ -277,7 +277,7 @@ def blank() -> Connection:
     """Return a closed connection."""
     db = Connection(":memory:")
     sqlite3.Connection.close(db)  # a running cell follows our own method, which expects a file
-    return remember(received.add(db))
+    return remember(kinds.add_received(db))
 
 
 def update(db: Connection, sent: tuple[SentPath, _Opening, _State] | tuple[()]) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from lakeshore.base.integrations.facts import Trait
 from lakeshore.base.integrations.registry import has_trait
-from lakeshore.cells.clients import calls, received, sqlite
+from lakeshore.cells.clients import calls, kinds, sqlite
 from lakeshore.cells.clients.calls import Recorded
 from lakeshore.cells.clients.kinds import CLIENTS, Client, remember_loaded
 from lakeshore.cells.clients.places import Place, SentPath
@@ -100,7 +100,7 @@ def new_connection(engine: Any, options: sqlite.Pairs, pragmas: sqlite.Pairs) ->
     """Return a connection to a file."""
     connection = engine.connect().execution_options(**dict(options))
     sqlite.set_pragmas(connection.connection.dbapi_connection, pragmas)
-    return received.add(connection)
+    return kinds.add_received(connection)
 
 
 def closed_connection(kind: Any, engine: Any) -> Any:
@@ -132,6 +132,6 @@ CLIENTS.add(
     Client(_reduce_engine, _place_of, _settle, lambda engine: engine.dispose(), _refresh, _is_remote),
 )
 CLIENTS.add("sqlalchemy.engine:Connection", Client(_reduce_connection))
-received.DRIVERS.add("sqlalchemy.engine:Connection", _driver_of)
+kinds.DRIVERS.add("sqlalchemy.engine:Connection", _driver_of)
 CLIENTS.add("sqlalchemy.orm:Session", Client(_refuse_session))
 CLIENTS.add("sqlalchemy.engine:Transaction", Client(_refuse_transaction))

@@ -7,7 +7,7 @@ import sys
 from typing import Any
 
 from lakeshore.functions.completions import COMPLETIONS, Sender
-from lakeshore.functions.wrappers import reduce_to_name
+from lakeshore.functions.reducers import reduce_to_name
 
 
 def _reduce(proxy: Any, sender: Sender) -> tuple[Any, ...] | None:

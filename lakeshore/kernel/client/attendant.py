@@ -8,9 +8,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import Waiting
-from lakeshore.kernel.client.line import Line
+from lakeshore.kernel.client.line import Line, errand
 from lakeshore.planes.ssh.command import SshFailed
 
 _TICK_SECONDS: Final = 0.1

@@ -17,9 +17,8 @@ from lakeshore.base.processes import tree
 from lakeshore.errors import LakeshoreError, PlaneUnavailable
 from lakeshore.ids import new_id
 from lakeshore.kernel.client import identity
-from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import Waiting
-from lakeshore.kernel.client.line import UNREACHABLE, Line
+from lakeshore.kernel.client.line import UNREACHABLE, Line, errand
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.client.sites import Host
 from lakeshore.kernel.messages import Message

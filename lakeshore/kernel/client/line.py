@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import math
 import socket
+import threading
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from typing import Final
+from typing import Any, Final, TextIO, TypeVar
 
 from lakeshore.errors import LakeshoreError
-from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.records import KernelRecord, kernels_folder
 from lakeshore.kernel.client.sites import Host, Site
@@ -48,6 +49,7 @@ _MOST_SILENT_PINGS: Final = 30
 _LONGEST_PAUSE: Final = 10.0
 _FILES_SECONDS: Final = 10.0
 """A kernel that has asked for a file this recently is likely to ask for more."""
+T = TypeVar("T")
 
 
 class Line:
@@ -331,3 +333,42 @@ class Line:
         finally:
             self._answered_at = time.monotonic()
             self._put(Answer(question.id, data))
+
+
+async def errand(front: FrontEnd, function: Callable[..., T], *arguments: Any) -> T:
+    """Call a function in another thread. If a cell is waiting, ssh may ask for a password there."""
+    loop = asyncio.get_running_loop()
+    can_ask = front.prompting_cell() is not None
+
+    def ask(prompt: str, is_secret: bool) -> str:
+        return asyncio.run_coroutine_threadsafe(front.ask(prompt, is_secret), loop).result()
+
+    def call() -> T:
+        from lakeshore.planes.ssh import prompts
+
+        prompts.asker.set(ask if can_ask else None)
+        return function(*arguments)
+
+    return await asyncio.to_thread(call)
+
+
+class ErrandOutput(io.TextIOBase):
+    """Replaces `sys.stderr`. What other threads print goes to the waiting cell, or else to Jupyter's log."""
+
+    def __init__(self, front: FrontEnd, log: TextIO) -> None:
+        self._front = front
+        self._log = log
+        self._loop = asyncio.get_running_loop()
+
+    def write(self, text: str) -> int:
+        """Show a text. One that starts with a carriage return replaces the previous such text."""
+        if threading.current_thread() is threading.main_thread():
+            return self._log.write(text)
+        self._loop.call_soon_threadsafe(self._show, text)
+        return len(text)
+
+    def _show(self, text: str) -> None:
+        if text.startswith("\r"):
+            self._front.show_progress(text.strip().removeprefix("lakeshore: "))
+        elif text.strip() and not self._front.say(text.rstrip()):
+            self._log.write(text)

@@ -9,8 +9,8 @@ import sys
 import traceback
 from pathlib import Path
 
-from lakeshore.kernel.client.errands import ErrandOutput
 from lakeshore.kernel.client.front_end import FrontEnd
+from lakeshore.kernel.client.line import ErrandOutput
 from lakeshore.kernel.client.relay import Relay
 from lakeshore.kernel.client.sites import site_of
 from lakeshore.kernel.client.specs import Spec

@@ -27,10 +27,9 @@ from lakeshore.base.text import plural
 from lakeshore.errors import LakeshoreError
 from lakeshore.kernel.client import identity, vs_code
 from lakeshore.kernel.client.binding import Binding
-from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.front_end import FrontEnd, Waiting
 from lakeshore.kernel.client.identity import Notebook
-from lakeshore.kernel.client.line import Line
+from lakeshore.kernel.client.line import Line, errand
 from lakeshore.kernel.client.pages.extension import KIND, Extension
 from lakeshore.kernel.client.pages.history import History, Summaries
 from lakeshore.kernel.client.records import KernelRecord, forget_unused, records_of

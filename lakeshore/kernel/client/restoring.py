@@ -12,11 +12,10 @@ from lakeshore.base.text import plural, size, timestamp
 from lakeshore.kernel.client import identity
 from lakeshore.kernel.client.attendant import Attendant
 from lakeshore.kernel.client.commands import find
-from lakeshore.kernel.client.errands import errand
 from lakeshore.kernel.client.finding import spec_of
 from lakeshore.kernel.client.front_end import Waiting
 from lakeshore.kernel.client.identity import Notebook
-from lakeshore.kernel.client.line import Line
+from lakeshore.kernel.client.line import Line, errand
 from lakeshore.kernel.client.records import KernelRecord
 from lakeshore.kernel.client.sites import Site, site_of
 from lakeshore.kernel.host.visits import Survey

@@ -9,8 +9,7 @@ from typing import Any, Final
 
 from lakeshore.kernel.cell_reference import FIELD, CellReference
 from lakeshore.kernel.messages import Message
-from lakeshore.kernel.text.markup import text_of_bundle
-from lakeshore.kernel.text.widgets import Widgets, widget_of
+from lakeshore.kernel.text.widgets import Widgets, text_of_bundle, widget_of
 
 Json = dict[str, Any]
 _FIELDS: Final = {

@@ -43,7 +43,7 @@ class Survey(NamedTuple):
 
 
 def _survey(folder: KernelFolder) -> Survey:
-    from lakeshore.kernel.files.pruning import sent_bytes
+    from lakeshore.kernel.files.depot import sent_bytes
 
     ledger = CellLedger(folder.ledger)
     head = next(heads(folder.saves(ledger.facts.variables)), None)

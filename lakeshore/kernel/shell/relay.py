@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from lakeshore.kernel.client import identity
-from lakeshore.kernel.client.errands import ErrandOutput
 from lakeshore.kernel.client.finding import spec_of
 from lakeshore.kernel.client.front_end import FrontEnd
 from lakeshore.kernel.client.identity import Notebook
+from lakeshore.kernel.client.line import ErrandOutput
 from lakeshore.kernel.client.records import KernelRecord, all_records
 from lakeshore.kernel.client.relay import Relay
 from lakeshore.kernel.client.sites import site_of

@@ -23,10 +23,9 @@ from lakeshore.job_files.kept import OutdatedReads
 from lakeshore.metrics.numbers import Yielded, add_numbers
 from lakeshore.metrics.reports import Reported
 from lakeshore.notebook import detached_workers, shown_failures
-from lakeshore.notebook.panels.job_details import JobDetails
+from lakeshore.notebook.panels.job_details import DisplayNote, JobDetails, SnapshotNotes
 from lakeshore.notebook.panels.job_displays import JobDisplays
 from lakeshore.notebook.panels.reader import BatchReader, Cursor, WaitNotes, reader_of
-from lakeshore.notebook.panels.snapshot_notes import DisplayNote, SnapshotNotes
 from lakeshore.notebook.panels.turn_notes import GpuNote
 from lakeshore.notebook.planes import impatient
 from lakeshore.notebook.render import panel as job_panel
@@ -51,7 +50,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import PROGRESS_SUFFIX, Plane
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.hosted import host_of
-from lakeshore.planes.renaming import given_name
+from lakeshore.planes.search import given_name
 from lakeshore.planes.workers import absence, is_gone
 from lakeshore.queues.notice import text_of_ending
 from lakeshore.states import TERMINAL, State

@@ -14,9 +14,8 @@ from typing import Any, Final, NamedTuple
 
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import one_line, precise_duration, shared_length, size, zoned_timestamp
-from lakeshore.charts.lines import STYLES, Curve
 from lakeshore.charts.numbers import CELL_TEXT, cell_text, column_texts, number
-from lakeshore.charts.picture import key_html
+from lakeshore.charts.picture import STYLES, Curve, key_html
 from lakeshore.charts.plot import FEWEST_POINTS, plot_html
 from lakeshore.metrics.names import Goal, quantity
 from lakeshore.metrics.numbers import is_number

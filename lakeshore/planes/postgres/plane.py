@@ -30,7 +30,7 @@ from lakeshore.planes.postgres.connection import (
     is_transient,
     unavailable,
 )
-from lakeshore.planes.store import holders
+from lakeshore.planes.store import choice
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.jobs import INLINE_BYTES, Store, Vanished, _EndingStep, is_newer
 from lakeshore.planes.store.sentinels import BATCHED
@@ -164,8 +164,8 @@ class PostgresDispatch(Store, HostedPlane):
             params = self._new_claim(next, worker_id, f"{BATCHED if n > 1 else ''}{steps[-1].claims_after}")
             params |= {"id_each": ids, "result_each": [step.params["result"] for step in steps]}
             params["fence_each"] = [step.params["fence"] for step in steps]
-            params |= holders.record_range(self._ns, next.queue)
-            params["cut"] = params["now"] - holders.SILENT_SECONDS
+            params |= choice.record_range(self._ns, next.queue)
+            params["cut"] = params["now"] - choice.SILENT_SECONDS
             rows = self._execute_autocommit("ack_and_claim_ready", {**params, "n": n})
             if rows and rows[0].acks:
                 self._notifier.notify([topic for id in ids for topic in self._end_topics(id)])

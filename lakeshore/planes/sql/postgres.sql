@@ -136,7 +136,7 @@ ORDER BY priority DESC, seq DESC;
 -- of the next jobs has journals, which would have to start a new attempt. `came_late` is true if a dependent was added
 -- while the statement ran. Rows are looked up one by one (the CASE forces that for the journals), because with outdated
 -- statistics a join or a search for all ids may scan whole tables. It also does nothing if the queue has a holder (see
--- store/holders.py), because jobs must then be chosen.
+-- store/choice.py), because jobs must then be chosen.
 -- include: ready_head
 , ended AS (
     UPDATE invocation SET

@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import gzip
 import io
+import json
+import os
 import platform
 import shlex
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Any, Final
+from urllib.parse import quote
 
-from lakeshore.errors import NotSupported
+from lakeshore import settings
+from lakeshore.base import posix
+from lakeshore.base.text import size
+from lakeshore.errors import DispatchError, NotSupported
 from lakeshore.planes.content.progress import Bar
-from lakeshore.planes.ssh import remembered
+from lakeshore.planes.ssh import prompts
+from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.planes.ssh.packages import Files
 
@@ -49,6 +56,8 @@ export UV_CACHE_DIR="$home/cache" UV_PYTHON_INSTALL_DIR="$home/tools/pythons" UV
 """
 _MANYLINUX: Final = (17, 28, *range(31, 41))
 """The glibc versions that uv's ``--python-platform`` accepts."""
+LARGE_BYTES: Final = 2 * 1024**3
+"""The user is asked before a host gets this much more than was agreed."""
 
 
 class Host:
@@ -142,7 +151,7 @@ class Host:
     def confirm(self, n_bytes: int) -> None:
         """Ask the user before the host gets gigabytes of packages."""
         instead = "select an existing environment on the host with --python PATH"
-        remembered.confirm(self._ssh.address, "packages", n_bytes, instead)
+        confirm_size(self._ssh.address, "packages", n_bytes, instead)
 
     def ask_nvidia_smi(self, field: str) -> str:
         """Return the lowest value of a field among the GPUs, such as ``compute_cap``, or an empty string."""
@@ -191,3 +200,41 @@ class _Counted:
     def read(self, size: int = -1) -> bytes:
         self._bar.advance(self._file.tell())
         return self._file.read(size)
+
+
+def _file(host: str) -> Path:
+    # The directory is hidden, so that no job takes it along if LAKESHORE_HOME is in a project.
+    return settings.read().home / ".hosts" / f"{quote(host, safe='@')}.json"
+
+
+def read_remembered(host: str) -> dict[str, Any]:
+    """Return what was saved about a host."""
+    try:
+        return dict(json.loads(_file(host).read_bytes()))
+    except (FileNotFoundError, ValueError, TypeError):  # after a power failure, the file may be empty
+        return {}
+
+
+def remember(host: str, **entries: Any) -> None:
+    """Change some entries. Without any, forget the host."""
+    file = _file(host)
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # --setup may export a token
+    data = json.dumps(entries and read_remembered(host) | entries, default=str)
+    posix.write_atomically(file, data.encode(), suffix=f".{os.getpid()}")
+
+
+def confirm_size(address: SshAddress, what: str, n_bytes: int, alternative: str) -> None:
+    """Raise `DispatchError` unless the amount of `what` is small, or the user agrees to it."""
+    if n_bytes < LARGE_BYTES or address.is_local:
+        return
+    host, known = address.name, read_remembered(address.name)
+    if known.get("yes") or n_bytes < known.get(what, 0) + LARGE_BYTES:
+        return
+    amount = f"about {size(n_bytes)} of {what} to {host}"
+    answer = prompts.ask(f"lakeshore: copy {amount}? [y/N] ", False) if prompts.can_ask() else ""
+    if answer.strip().lower() not in ("y", "yes"):
+        raise DispatchError(
+            f"copying {amount} needs your consent. To give it, connect to {host} with --yes (in Python: "
+            f"yes=True). Alternatively, {alternative}."
+        )
+    remember(host, **{what: n_bytes})

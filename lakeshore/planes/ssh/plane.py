@@ -23,7 +23,7 @@ from lakeshore.planes.http import HttpDispatch
 from lakeshore.planes.http.access import Address, Secret
 from lakeshore.planes.place import environment_id, short_id
 from lakeshore.planes.requirements import PYTHON, Difference, Requirements, listed, worker_advice
-from lakeshore.planes.ssh import protocol, remembered
+from lakeshore.planes.ssh import host, protocol
 from lakeshore.planes.ssh.address import SshAddress
 from lakeshore.planes.ssh.command import Ssh, SshFailed
 from lakeshore.planes.ssh.link import Link, agent_script
@@ -183,7 +183,7 @@ class SshDispatch(HttpDispatch):
     def confirm_files(self, n_bytes: int) -> None:
         """Ask the user before a job takes gigabytes of files to the host."""
         instead = "exclude files in .lakeshoreinclude, or use the host's own copy with `connect --cd`"
-        remembered.confirm(self._ssh.address, "the job's files", n_bytes, instead)
+        host.confirm_size(self._ssh.address, "the job's files", n_bytes, instead)
 
     def prepare(self) -> None:
         """Update the host's copy of this Python environment if a package has changed.

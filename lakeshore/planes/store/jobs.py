@@ -38,9 +38,8 @@ from lakeshore.planes.owners import FAIR, reason_to_wait
 from lakeshore.planes.space import DROPPED_TAG, variables_deleted
 from lakeshore.planes.store import journals, limits, rules
 from lakeshore.planes.store.changes import ChangeStore
-from lakeshore.planes.store.choice import ChoiceStore
+from lakeshore.planes.store.choice import ChoiceStore, HolderStore
 from lakeshore.planes.store.engine import Row, Transaction
-from lakeshore.planes.store.holders import HolderStore
 from lakeshore.planes.store.journals import JournalStore
 from lakeshore.planes.store.lists import ListStore
 from lakeshore.planes.store.owners import OwnerStore

@@ -10,8 +10,7 @@ from lakeshore import wire
 from lakeshore.errors import DispatchError, UnknownInvocation
 from lakeshore.planes.contract import MOST_TAGS, JobRow
 from lakeshore.planes.owners import reason_to_wait
-from lakeshore.planes.renaming import name_tag
-from lakeshore.planes.search import Search
+from lakeshore.planes.search import Search, name_tag
 from lakeshore.planes.store.base import StoreBase
 from lakeshore.planes.store.engine import Row, Transaction
 from lakeshore.planes.store.sentinels import is_blocked

@@ -37,7 +37,7 @@ from lakeshore.shipping.owner_trees.tree import (
 from lakeshore.shipping.returned import free_name, noting_problem, state_of
 from lakeshore.shipping.standby import StandbyMove
 from lakeshore.tracking.accesses import OWN_TREE, unobserved
-from lakeshore.tracking.children import Children, accesses_in, reports_path
+from lakeshore.tracking.observer import Children, accesses_in, reports_path
 
 _of_process: dict[Path, Path] = {}
 """For each area, the place of this process's last job, if that has succeeded."""

@@ -2,7 +2,7 @@
 
 A job puts this directory on the PYTHONPATH of its programs, so Python imports this module when it starts:
 https://docs.python.org/3/library/site.html#module-sitecustomize. The interpreter may be that of another
-environment, so this file must run on Python 3.8, without lakeshore. `lakeshore.tracking.children` reads the
+environment, so this file must run on Python 3.8, without lakeshore. `lakeshore.tracking.observer` reads the
 reports, and also uses `Reporter` in forked processes.
 """
 

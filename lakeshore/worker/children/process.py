@@ -439,10 +439,13 @@ class ChildRunner:
     def _run_ranks(self, job: RunningJob, n_ranks: int) -> Outcome:
         """Run a function in new processes. The child of other jobs gives up its memory."""
         posix.require("running a job on several ranks")
-        from lakeshore.worker.ranks import environment, gpus  # few jobs have ranks
+        from lakeshore.worker.ranks import environment  # few jobs have ranks
         from lakeshore.worker.ranks.group import RankGroup
 
-        if self._checks_gpus and (refusal := gpus.refusal(self._plane, job.claimed, n_ranks)) is not None:
+        if (
+            self._checks_gpus
+            and (refusal := environment.refusal(self._plane, job.claimed, n_ranks)) is not None
+        ):
             return refusal
         self._discard()
         self._end_values()

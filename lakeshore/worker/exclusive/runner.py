@@ -38,7 +38,7 @@ from lakeshore.worker.exclusive.leftovers import Family
 from lakeshore.worker.exclusive.status import Locks, Status
 from lakeshore.worker.heartbeat import CHECK_EVERY, RunningJob
 from lakeshore.worker.outcome import Failed, Outcome, Reason, Stopped, read_job
-from lakeshore.worker.ranks.gpus import refusal_in_pool
+from lakeshore.worker.ranks.environment import refusal_in_pool
 
 CLEAR_SECONDS: Final = 30.0
 """How long a job waits for the processes of an earlier job to exit, before it returns to its queue."""

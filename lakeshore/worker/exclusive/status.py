@@ -16,8 +16,8 @@ from typing import Final, Literal
 
 from lakeshore.base.gpu_reports import Condition, GpuReport
 from lakeshore.base.gpus.devices import Gpu
+from lakeshore.base.gpus.load import Reading, survey
 from lakeshore.base.gpus.pool import Pool
-from lakeshore.base.gpus.survey import Reading, survey
 from lakeshore.base.locks import Lock
 from lakeshore.errors import DispatchError
 from lakeshore.inventory import Inventory, current_inventory

@@ -1,4 +1,4 @@
-"""The environment variables of a job's ranks, and the port at which they find each other.
+"""What a job's ranks need from their worker: GPUs, environment variables, and a port at which they meet.
 
 See "Environment Variables" in https://docs.pytorch.org/docs/stable/elastic/run.html
 """
@@ -10,11 +10,19 @@ import os
 import secrets
 import socket
 import sys
+import time
 from collections.abc import Iterator
 from typing import Final
 
-from lakeshore.planes.contract import Claimed
+from lakeshore.base.gpus import visible_gpus
+from lakeshore.base.text import plural
+from lakeshore.operations.mismatch import described_workers
+from lakeshore.operations.takers import Takers
+from lakeshore.planes.base import capabilities
+from lakeshore.planes.contract import Claimed, Plane
+from lakeshore.planes.workers import is_automatic
 from lakeshore.worker.cores import thread_limits
+from lakeshore.worker.outcome import Failed, Outcome, Stopped
 
 ADDRESS: Final = "127.0.0.1"
 _PORTS: Final = range(20_000, 29_000)
@@ -27,6 +35,8 @@ _DEFAULTS: Final = {
     "TORCH_NCCL_ASYNC_ERROR_HANDLING": "1",
 }
 """The worker's own values of these variables take precedence."""
+_PAUSE_SECONDS: Final = 1.0
+"""How long a worker keeps a job that it leaves to another, so that it does not claim the job in a loop."""
 
 
 @contextlib.contextmanager
@@ -75,3 +85,42 @@ def threads_of_rank(n_ranks: int, concurrency: int) -> dict[str, str]:
     if first.isdecimal() and set(others) == {first}:
         return dict.fromkeys(names, str(max(1, int(first) // n_ranks)))
     return thread_limits(n_ranks * concurrency)
+
+
+def refusal(plane: Plane, claimed: Claimed, n_ranks: int) -> Outcome | None:
+    """Return the outcome of a job that this worker must not run. A worker without GPUs runs any job.
+
+    A job that no worker can run fails, because on a cluster it would otherwise keep an allocation idle.
+    """
+    n_gpus = len(visible_gpus())
+    if not 0 < n_gpus < n_ranks:
+        return None
+    problem = (
+        f"its worker has only {n_gpus} {plural(n_gpus, 'GPU')}. Pass --gpus-per-worker {n_ranks} to "
+        "`connect`, or restart `lakeshore worker start` with --gpus all --exclusive. Then submit the job "
+        "again, since a requeued job keeps its earlier options of `connect`. If the machine has too few "
+        "GPUs, use fewer ranks, or hide its GPUs with an empty CUDA_VISIBLE_DEVICES"
+    )
+    return _left_or_failed(plane, claimed, n_ranks, problem)
+
+
+def refusal_in_pool(plane: Plane, claimed: Claimed, n_ranks: int, n_gpus: int) -> Outcome:
+    """Return the outcome of a job that has more ranks than the command of an exclusive worker has GPUs."""
+    problem = (
+        f"its workers have only {n_gpus} {plural(n_gpus, 'GPU')} on one machine. Submit the job with "
+        f"--ranks {n_gpus}, or restart the workers with more GPUs in --gpus"
+    )
+    return _left_or_failed(plane, claimed, n_ranks, problem)
+
+
+def _left_or_failed(plane: Plane, claimed: Claimed, n_ranks: int, problem: str) -> Outcome:
+    # An agent's larger worker is for other options of `connect`, which `would_take` cannot tell remotely.
+    workers = (each for each in described_workers(plane, claimed.queue) if not is_automatic(each.worker_id))
+    takers = Takers.of(plane, claimed.queue, claimed.owner)
+    larger = (
+        each for each in workers if len(each.inventory.gpus) >= n_ranks and takers.include(each.worker_id)
+    )
+    if any(capabilities(plane).would_take(worker.worker_id, claimed.id) for worker in larger):
+        time.sleep(_PAUSE_SECONDS)
+        return Stopped("release")
+    return Failed("TooFewGPUs", f"the job has {n_ranks} ranks, but {problem}", refused=True)

@@ -46,8 +46,7 @@ from lakeshore.worker.heartbeat import RunningJob, retry_while_unavailable
 from lakeshore.worker.output import COMMIT_BYTES
 from lakeshore.worker.reporting import checkpoints, positions, remembered
 from lakeshore.worker.reporting.gathering import Gathering
-from lakeshore.worker.reporting.log_budget import Cut, LogBudget
-from lakeshore.worker.reporting.log_buffer import LogBuffer, note_item
+from lakeshore.worker.reporting.log_buffer import Cut, LogBudget, LogBuffer, note_item
 from lakeshore.worker.reporting.positions import LogState, Position
 from lakeshore.worker.reporting.remembered import BEGINNING
 

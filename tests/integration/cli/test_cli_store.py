@@ -214,7 +214,7 @@ def test_a_failed_demo_shows_the_workers_output(cli, monkeypatch, tmp_path):
         "if 'lakeshore.daemon' in sys.orig_argv:\n    os.write(2, b'no such luck\\n')\n    os._exit(9)\n"
     )
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    monkeypatch.setattr("lakeshore.cli.demo._TIMEOUT", 0.05)
+    monkeypatch.setattr("lakeshore.cli.app._TIMEOUT", 0.05)
 
     class Finished(subprocess.Popen):
         def __init__(self, *args, **kwargs):

@@ -8,7 +8,7 @@ from support.lab_machine import SYSTEM_PYTHON
 
 import lakeshore
 from lakeshore import DispatchError, SyncQueue, thunk
-from lakeshore.planes.ssh import remembered
+from lakeshore.planes.ssh import host
 
 
 class Terminal(io.StringIO):
@@ -34,7 +34,7 @@ def test_a_plain_connect_uses_the_last_options(connect, lab, tmp_path, monkeypat
     assert folder.endswith("/other") and word == "hunter2"
     assert place_of_job(python=SYSTEM_PYTHON)[1] is None
 
-    monkeypatch.setattr(remembered, "LARGE_BYTES", 1024**2)
+    monkeypatch.setattr(host, "LARGE_BYTES", 1024**2)
     with pytest.raises(DispatchError, match="iB of packages to gpubox needs your consent.*--yes.*--python"):
         lakeshore.connect("gpubox", forget=True)
 
@@ -47,7 +47,7 @@ def test_large_files_need_consent(connect, tmp_path, monkeypatch):
 
     monkeypatch.chdir(tmp_path)
     q = SyncQueue("large", dispatch=connect())
-    monkeypatch.setattr(remembered, "LARGE_BYTES", 2 * 1024**2)
+    monkeypatch.setattr(host, "LARGE_BYTES", 2 * 1024**2)
     assert submit(1) == 1
     for answer in (None, "n"):
         with pytest.raises(DispatchError, match="3.0 MiB of the job's files to gpubox needs your consent"):

@@ -19,7 +19,7 @@ from lakeshore.server import Options, create_app
 from lakeshore.server.run import background
 from lakeshore.wire.envelope import content_in
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.reporting import log_budget
+from lakeshore.worker.reporting import log_buffer
 from lakeshore.worker.reporting.journals import Flusher, Journals
 
 pytestmark = pytest.mark.usefixtures("home")
@@ -190,8 +190,8 @@ def test_the_files_of_jobs_are_counted_and_freed_at_once(q, tmp_path):
 
 
 def test_a_long_log_loses_its_middle_and_its_replaced_displays(q, monkeypatch):
-    monkeypatch.setattr(log_budget, "LOG_BYTES", 5000)
-    monkeypatch.setattr(log_budget, "BLOCK_BYTES", 200)
+    monkeypatch.setattr(log_buffer, "LOG_BYTES", 5000)
+    monkeypatch.setattr(log_buffer, "BLOCK_BYTES", 200)
     id = q.submit(thunk(count))
     sink = Journals(q.plane, RunningJob(q.plane.claim("q", "w"), "w", 600), Flusher(), exact=True)
     for n in range(40):

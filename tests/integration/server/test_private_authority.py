@@ -12,7 +12,7 @@ from integration.served import Process
 
 from lakeshore import DispatchError, HttpDispatch, PlaneUnavailable, Queue, SyncQueue, thunk
 from lakeshore.planes.http.access import certificates
-from lakeshore.planes.http.authority import plane_certificates
+from lakeshore.planes.http.connection import plane_certificates
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="no openssl to make a certificate with")
 

@@ -19,7 +19,7 @@ from lakeshore.operations.holders import holders, release
 from lakeshore.planes.contract import ClaimSpec, Ending
 from lakeshore.planes.holders import Holder
 from lakeshore.planes.store import choice
-from lakeshore.planes.store import holders as stored_holders
+from lakeshore.planes.store import choice as stored_holders
 from lakeshore.planes.workers import exists, traceable_id
 from lakeshore.server import Options, create_app
 from lakeshore.server.run import background

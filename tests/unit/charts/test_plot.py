@@ -16,8 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lakeshore.charts.lines import COLOURS, STYLES, Curve, stroke, x_axis, y_axis
-from lakeshore.charts.picture import sparkline
+from lakeshore.charts.picture import COLOURS, STYLES, Curve, sparkline, stroke, x_axis, y_axis
 from lakeshore.charts.plot import TAG, grouped, metrics_html, plot_html, script
 from lakeshore.metrics.names import Goal
 from lakeshore.metrics.numbers import Metric, Points

@@ -13,7 +13,7 @@ import pytest
 from support.pythons import mainly_on
 from support.unusual_names import UNUSUAL
 
-from lakeshore.kernel.files import pruning
+from lakeshore.kernel.files import depot
 from lakeshore.kernel.files.channel import Channel
 from lakeshore.kernel.files.sender import Sender
 from lakeshore.kernel.files.sync import Receiver
@@ -359,7 +359,7 @@ def state_in(home):
 
 def prune(home):
     (state_in(home) / "kernel-copies.pruned").unlink()
-    pruning.prune_host(home / "agent")
+    depot.prune_host(home / "agent")
 
 
 def test_only_old_copies_that_nothing_uses_are_pruned(start, near, far, home, monkeypatch):
@@ -367,20 +367,20 @@ def test_only_old_copies_that_nothing_uses_are_pruned(start, near, far, home, mo
     manifest = Shipment(near, [], ["open('./of_job')"], kind="notebook").manifest
     write(near, {"data/a": "1", "changed": "1", "id_rsa": ""})
     kernel = start()
-    assert pruning.sent_bytes(home / "agent/kernels/a") == 3
+    assert depot.sent_bytes(home / "agent/kernels/a") == 3
     write(far, {"result": "host"})
     kernel.collect()
     kernel.close()
     write(far, {"changed": "host", "id_rsa": "host"})
     everything = contents(far)
     with monkeypatch.context() as patch:
-        patch.setattr(pruning, "KEPT_SECONDS", -60)
+        patch.setattr(depot, "KEPT_SECONDS", -60)
         prune(home)
     shutil.rmtree(home / "agent/kernels/a")
     prune(home)
     assert contents(far) == everything
 
-    monkeypatch.setattr(pruning, "KEPT_SECONDS", -60)
+    monkeypatch.setattr(depot, "KEPT_SECONDS", -60)
     with Copies(state_in(home), far, manifest, is_users=False).placed(None, print):
         prune(home)
     assert contents(far) == {"of_job": "1", "changed": "host", "id_rsa": "host", "result": "host"}
@@ -457,7 +457,7 @@ def test_files_with_unusual_names_travel_in_both_directions(start, near, far):
 def test_a_name_with_a_control_character_is_reported(start, near, far, home):
     write(near, {"shots/10.00\x1bAM.png": "1"})
     start()
-    index = pruning.read_index(home / "agent/kernels/a/files.json")
+    index = depot.read_index(home / "agent/kernels/a/files.json")
     assert "control character" in index.withheld[f"{far}/shots/10.00?AM.png"]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lakeshore.kernel.text.markup import text_of_bundle
+from lakeshore.kernel.text.widgets import text_of_bundle
 
 SPANS = """<style>td {color: red}</style><table><caption>Scores</caption>
 <tr><th>&nbsp;<th colspan=2>a &lt; b<tr><th rowspan=2>x<td>1<td>2<tr><td>3<br>0<td>4</table>"""

@@ -10,7 +10,7 @@ import pytest
 
 from lakeshore import HttpDispatch, SyncQueue, thunk, wire
 from lakeshore.operations import recent
-from lakeshore.operations.outputs import outputs_in
+from lakeshore.operations.followed import outputs_in
 from lakeshore.operations.recent import RecentJobs
 from lakeshore.operations.stored import StoredFacts
 from lakeshore.server import Options, create_app

@@ -11,7 +11,7 @@ import pytest
 
 from lakeshore import Dispatch, HttpDispatch, SyncQueue
 from lakeshore.planes.http import browser
-from lakeshore.server import local
+from lakeshore.server import run
 from lakeshore.server.tokens import Tokens
 
 
@@ -30,8 +30,8 @@ def local_session(monkeypatch: pytest.MonkeyPatch) -> None:
 def client() -> Iterator[HttpDispatch]:
     with Dispatch(":memory:", ns="mine") as plane:
         SyncQueue("gpu", dispatch=plane).submit({"x": 1})
-        client = local.local_page(plane)
-        assert local.local_page(plane) is client
+        client = run.local_page(plane)
+        assert run.local_page(plane) is client
         assert Tokens(plane).list() == []
         yield client
 

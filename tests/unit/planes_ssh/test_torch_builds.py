@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lakeshore.agent import frameworks
+from lakeshore.agent import serve
 from lakeshore.planes.ssh.address import LOCAL, SshAddress
 from lakeshore.planes.ssh.command import Ssh
 from lakeshore.planes.ssh.host import Host
@@ -67,6 +67,6 @@ def test_the_check_computes_on_the_gpu(tmp_path, error, is_reported):
     (tmp_path / "torch.py").write_text(TORCH.format(error=error))
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "bare"], check=True)
     variables = os.environ | {"PYTHONPATH": str(tmp_path)}
-    notes = frameworks.problems(Path(tmp_path, "bare", "bin", "python"), variables, None)
+    notes = serve.framework_problems(Path(tmp_path, "bare", "bin", "python"), variables, None)
     assert len(notes) == is_reported
     assert all("cannot compute" in note and "no kernel image" in note for note in notes)

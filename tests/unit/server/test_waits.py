@@ -278,7 +278,7 @@ def test_a_shutdown_completes_polls_and_aborts_streams(tmp_path):
 AT_EXIT = """
 import threading
 from lakeshore import Dispatch
-from lakeshore.server.local import local_page
+from lakeshore.server.run import local_page
 
 local_page(Dispatch(":memory:")).submit("gpu", bytes(500_000), id="decoded-in-a-thread")
 

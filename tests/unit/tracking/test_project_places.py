@@ -9,7 +9,7 @@ import pytest
 
 from lakeshore.shipping.project import is_project
 from lakeshore.tracking import accesses
-from lakeshore.tracking.children import Children
+from lakeshore.tracking.observer import Children
 
 DROPBOX = "Library/CloudStorage/Dropbox"
 GOOGLE = "Library/CloudStorage/GoogleDrive-ada@example.org"

@@ -10,14 +10,14 @@ from lakeshore.notebook.panels.job_feeds import JobFeed
 from lakeshore.notebook.render.terminal import line_text
 from lakeshore.queues.stream import Stream
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.reporting import log_budget
+from lakeshore.worker.reporting import log_buffer
 from lakeshore.worker.reporting.journals import Flusher, Journals
 
 
 @pytest.fixture(autouse=True)
 def _small_limits(monkeypatch):
-    monkeypatch.setattr(log_budget, "LOG_BYTES", 10_000)
-    monkeypatch.setattr(log_budget, "BLOCK_BYTES", 200)
+    monkeypatch.setattr(log_buffer, "LOG_BYTES", 10_000)
+    monkeypatch.setattr(log_buffer, "BLOCK_BYTES", 200)
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from lakeshore.operations.metrics import JobMetrics
 from lakeshore.worker import output
 from lakeshore.worker.children import crashes
 from lakeshore.worker.heartbeat import RunningJob
-from lakeshore.worker.reporting import checkpoints, log_budget
+from lakeshore.worker.reporting import checkpoints, log_buffer
 from lakeshore.worker.reporting.journals import Flusher, Journals
 
 
@@ -218,8 +218,8 @@ def test_output_that_was_cleared_after_the_snapshot_returns(q, plane, wait):
 
 
 def test_the_limit_of_the_log_applies_to_all_attempts_together(q, plane, monkeypatch):
-    monkeypatch.setattr(log_budget, "LOG_BYTES", 20_000)
-    monkeypatch.setattr(log_budget, "BLOCK_BYTES", 100)
+    monkeypatch.setattr(log_buffer, "LOG_BYTES", 20_000)
+    monkeypatch.setattr(log_buffer, "BLOCK_BYTES", 100)
     play(plane, "job", [printing(f"{n:0299}\n") for n in range(90)], [(30, 40), (60, 65)])
     shown = rendered(q.logs("job"))
     numbers = list(map(int, shown["stdout"].split()))

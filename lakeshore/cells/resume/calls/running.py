@@ -17,7 +17,7 @@ from lakeshore.analysis import bytecode, function_copies, modules
 from lakeshore.base.integrations import registry
 from lakeshore.base.patching import Assigned, tolerating
 from lakeshore.cells.call_changes import watched
-from lakeshore.cells.clients import kinds, lending, received
+from lakeshore.cells.clients import kinds, lending
 from lakeshore.cells.ending import variables_in
 from lakeshore.cells.pickling.changes import Changes
 from lakeshore.cells.pickling.table import Table
@@ -117,7 +117,7 @@ class ResumingCall:
             lending.in_job(list(self._option["sources"].values())),
             reporting_looks(),
             native.reporting(),
-            Assigned(received.collected, None),  # the clients of a snapshot may be those of a module
+            Assigned(kinds.collected, None),  # the clients of a snapshot may be those of a module
         ):
             yield
 

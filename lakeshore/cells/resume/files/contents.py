@@ -18,7 +18,7 @@ from lakeshore.analysis import bytecode
 from lakeshore.analysis.modules import is_users_definition
 from lakeshore.base import posix
 from lakeshore.base.patching import Patches, Wrapper
-from lakeshore.cells.inferred_inputs import infer_inputs
+from lakeshore.cells.lookups import infer_inputs
 from lakeshore.cells.opened.written import versions_at
 from lakeshore.cells.pickling import passes
 from lakeshore.cells.request import Cell
