@@ -138,7 +138,7 @@ def masked(name: str, value: Any) -> Any:
     kind = type(value)
     if kind is str and (text := masked_text(value)) != value:
         return "***" if is_possible_credential(name, text.replace("***", "")) else text
-    if kind is str and len(value) < _SHORTEST_MASKED and not is_credential_name(name):
+    if kind is str and len(value) < _SHORTEST_MASKED and (value in SCHEMES or not is_credential_name(name)):
         return value  # a table needs labels such as ``session="sub-01"``
     if not is_possible_credential(name, value) and not any(each in repr(value) for each in own_secrets()):
         return value
@@ -151,6 +151,8 @@ def masked(name: str, value: Any) -> Any:
 
 def _without_credential(found: re.Match[str]) -> str:
     """Hide the value of an assignment, unless that may be code such as ``token=args.token``."""
+    if re.match(r"\+[\w.]+($|[\[(+])", found["value"]) and found["sign"].endswith(("'", '"')):  # "?key="+key
+        return found[0]
     is_literal = found["sign"].endswith(("'", '"')) or found.string.endswith(("?", "&"), 0, found.start())
     is_data = is_literal or _GENERATED.fullmatch(found["value"])
     return f"{found['start']}***" if is_data and any(map(_is_possible, _assigned_in(found[0]))) else found[0]

@@ -65,6 +65,7 @@ from lakeshore.planes.hosted import host_of
 from lakeshore.planes.place import machine_id
 from lakeshore.pools import mapped
 from lakeshore.queues.differences import EnvironmentWarning
+from lakeshore.shipping.standby import has_own_workers_here
 from lakeshore.wire.codecs import Buffer, Pickled, marks_in
 from lakeshore.wire.content import Label, Part, Split
 from lakeshore.wire.large import Source
@@ -183,6 +184,7 @@ class _Calls:
         is_local = found is None or found.path is not None or found.in_memory
         namespace = vars(sys.modules["__main__"]) if shell is None else shell.user_ns
         self._table = table = Table(namespace, shares_files=is_local)
+        table.hands_over_keys = plane is None or is_local or has_own_workers_here(plane)
         table.is_for_any_folder = True
         table.is_for_ranks = bool(calls[0].options.ranks)
         if calls[0].pool:

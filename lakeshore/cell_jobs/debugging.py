@@ -157,7 +157,11 @@ def _stored_frames(shell: Any, plane: Plane, id: str) -> RebuiltFrames:
         if "like" not in found.frames:
             raise DispatchError(f"the frames of this job could not be stored: {found.frames.get('problem')}")
         note = f"job {id} has failed at the same place as earlier jobs, and only those have kept their frames"
-        say([shorten_ids(f"{note}. To get its own, repeat it with %lakeshore rerun {id}")])
+        note = shorten_ids(f"{note}. To get its own, repeat it with %lakeshore rerun {id}")
+        first = plane.get(found.frames["like"])
+        if first is None or first["error"] is None:  # it has been deleted or requeued
+            raise DispatchError(note)
+        say([note])
         return _stored_frames(shell, plane, found.frames["like"])
     subject = f"job {id}"
     if found.attempt == row["attempt"] and row["state"] != State.RUNNING:

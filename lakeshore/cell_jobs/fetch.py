@@ -211,6 +211,11 @@ def fetch(plane: Plane, ids: list[str], patterns: list[str], *, force: bool) -> 
     finished = _finished(plane, ids)
     is_owned = is_control_plane(plane) and any(row.get("owner") for row, _ in finished)
     if host_of(plane).placement() is None and not any(each.folder or each.written for _, each in finished):
+        if is_owned and (others := {row.get("owner") for row, _ in finished} - {None, user_of(plane)}):
+            raise KeyNotFound(
+                f"the files of this job have stayed with {some(sorted(map(str, others)))}, and are not on "
+                "the server. Only those of `run.write` are, and `lakeshore fetch JOB KEY` gets them."
+            )
         with unobserved():
             lines = list(kept_files.fetch(ids, patterns, force=force))
         yield from lines

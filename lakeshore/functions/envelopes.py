@@ -140,8 +140,7 @@ class Builder:
         reference = by_reference(self._call.fn, force=True) if standby.is_needed(self._plane) else None
         if reference is None:
             return False
-        limits = standby.limits_of_calls(self._plane, Path(working_folder() or "/"))
-        return limits.is_in_place or plain.finds_files(reference["module"])
+        return standby.has_own_workers_here(self._plane) or plain.finds_files(reference["module"])
 
     def envelope(self, id: str, key: str | None, parent: str | None) -> Envelope:
         """Return the envelope."""

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from lakeshore.inventory import Inventory
 from lakeshore.planes.requirements import Requirements, listed
 from lakeshore.wire.envelope import stored_envelope
+from lakeshore.wire.parcel_calls import parcel_of
 from lakeshore.wire.resumable import resumes
 
 OPTION: Final = "own_workers"
@@ -27,6 +28,8 @@ class Ties(NamedTuple):
             return cls()
         if envelope.cfg.get(OPTION) == "needed":
             return cls("its files were not sent with it")
+        if "keys" in (parcel_of(envelope.fn) or ()):
+            return cls("its credentials were not sent with it")
         if resumes(envelope.fn) or "process" in envelope.cfg:
             return cls("it resumes with the files in its own directory")
         return cls(needed=Requirements.of(envelope.fn))

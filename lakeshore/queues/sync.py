@@ -443,17 +443,17 @@ class SyncQueue:
         id = full_id(self.plane, id, exhaustive=True)
         return tag(self.plane, id, tags, remove)
 
-    def share(self, *ids: str) -> None:
-        """Let the other members of a lab read these jobs, apart from their environment variables."""
+    def share(self, ids: str | Iterable[str]) -> None:
+        """Let the other members of a lab read one or several jobs, apart from their environment variables."""
         from lakeshore.operations.actions import share
 
-        share(self.plane, [full_id(self.plane, id, exhaustive=True) for id in ids], is_shared=True)
+        share(self.plane, full_ids(self.plane, ids_of(ids, "ids"), exhaustive=True), is_shared=True)
 
-    def unshare(self, *ids: str) -> None:
+    def unshare(self, ids: str | Iterable[str]) -> None:
         """Make shared jobs private again."""
         from lakeshore.operations.actions import share
 
-        share(self.plane, [full_id(self.plane, id, exhaustive=True) for id in ids], is_shared=False)
+        share(self.plane, full_ids(self.plane, ids_of(ids, "ids"), exhaustive=True), is_shared=False)
 
     def rename(self, id: str, name: str) -> None:
         """Give a job another name, by which it is listed and found.

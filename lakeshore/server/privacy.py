@@ -26,6 +26,7 @@ from lakeshore.server.cache import QueryCache
 from lakeshore.server.http import Refusal
 from lakeshore.server.namespaces import Counts, Frames, NamespaceStore
 from lakeshore.server.tokens import Token
+from lakeshore.wire.envelope import short_text
 
 _DELETIONS: Final = "lakeshore.deletions."
 """The start of `worker.children.keeper.deletions_topic`, which makes a worker drop the objects of a job."""
@@ -180,5 +181,16 @@ def _described(data: bytes, *, is_shared: bool) -> bytes:
         return wire.Envelope(whole.id, fn, wire.pack([]), wire.pack({}), cfg={"name": whole.name}).to_bytes()
     whole.cfg.pop(NOTICE, None)
     fn.setdefault("where", f"{whole.fn.get('module')}:{whole.fn.get('qualname')}")
-    args, kwargs = whole.shown  # the real ones of a cell have its environment
+    # The real arguments of a cell have its environment, and those of a call may be credentials.
+    args, kwargs = wire.pack([]), wire.pack(_without_arrays(whole.arguments()))
+    whole.cfg.pop("shown", None)
     return wire.Envelope(whole.id, fn, args, kwargs, whole.prefix, whole.key, whole.cfg).to_bytes()
+
+
+def _without_arrays(value: object) -> object:
+    """Return an argument with a text in place of each part that the server has not decoded."""
+    if type(value) is dict:
+        return {key: _without_arrays(item) for key, item in value.items()}
+    if type(value) is list or type(value) is tuple:
+        return type(value)(map(_without_arrays, value))
+    return value if value is None or type(value) in (bool, int, float) else short_text(value)

@@ -23,7 +23,7 @@ from lakeshore.planes.base import capabilities
 from lakeshore.planes.contract import Plane, WorkerRow
 from lakeshore.planes.default import agent_url
 from lakeshore.planes.owners import user_of
-from lakeshore.planes.place import machine_id
+from lakeshore.planes.place import machine_id, working_folder
 from lakeshore.planes.workers import is_gone, local_pid
 from lakeshore.shipping.linked_data import Account, accounts_of
 from lakeshore.shipping.manifest import MODEST_FILES, MOST_BYTES, MOST_FILES
@@ -145,6 +145,11 @@ def limits_of_calls(plane: Plane, folder: Path) -> StandbyLimits:
         known = _Known(folder, time.monotonic() + _KNOWN_SECONDS, limits_for(plane, None, folder))
         _of_calls[plane] = known
     return known.limits
+
+
+def has_own_workers_here(plane: Plane) -> bool:
+    """Return whether a member's jobs go to their personal workers on this machine."""
+    return user_of(plane) is not None and limits_of_calls(plane, Path(working_folder() or "/")).is_in_place
 
 
 def limits_for(plane: Plane, queue: str | None, folder: Path) -> StandbyLimits:

@@ -259,6 +259,8 @@ def test_only_the_first_jobs_that_fail_at_one_place_keep_their_frames(kernel, q)
     assert [len(q.plane.post_mortem(job)[0]) > 300_000 for job in jobs] == [True] * 3 + [False] * 2 + [True]
     note, n, _ = debug(kernel, "p n", cell=f"%lakeshore debug {jobs[4]}")
     assert ("at the same place as earlier jobs" in note, n) == (True, "1")
+    q.delete(jobs[0])
+    assert "repeat it with" in kernel.run(f"%lakeshore debug {jobs[4]}").text
     kernel.run(f"%lakeshore rerun {jobs[4]} --wait")
     assert debug(kernel, "p n", cell="%lakeshore debug _lakeshore")[1] == "5"
 

@@ -118,6 +118,24 @@ def test_the_members_command_works_without_a_gpu_and_uploads_no_git_tree(lab, st
     assert_not_stored(lab.home("server"), "made-up settings", control="config.json")
 
 
+def test_a_members_own_workers_get_credentials_without_the_server(lab, stops):
+    key = "hf_" + "madeUpValue3" * 3
+    lab.variables["alice"] = {"HF_TOKEN": key}
+    alice, bob = lab.notebook("alice"), lab.notebook("bob")
+    alice.ok("token = os.environ['HF_TOKEN']", "%lakeshore worker start gpu --gpus 0")
+    define = "def check(given):\n    open('out.txt', 'w').close()\n"
+    define += "    return given == token == os.environ['HF_TOKEN']\n"
+    assert alice.ok(f"%%lakeshore submit gpu --wait -r same\n{define}check(token)", "same") == "True"
+    job = alice.literal("str(_lakeshore)")
+    assert Ties.in_envelope(lab.plane("alice").envelope(job)).reason
+    failed = alice.run("%%lakeshore run gpu --allow-pickled\nn = len(token)\nraise OSError('?key=' + token)")
+    assert (failed.error, alice.literal("n")) == ("OSError", len(key))
+    assert alice.literal("__import__('sys').last_value.args") == ("?key=***",)
+    assert_not_stored(lab.home("server"), key, control="out.txt")
+    alice.ok(f"%lakeshore share {job}")
+    assert "stayed with alice" in bob.run(f"%lakeshore fetch {job}").text
+
+
 def test_a_member_locks_gpus_unless_they_are_to_be_shared(lab):
     lab.start("alice", "worker", "start", "locked", "--gpus", "0")
     lab.start("alice", "worker", "start", "shared", "--gpus", "1", "--share-gpus")

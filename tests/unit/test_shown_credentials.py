@@ -47,6 +47,10 @@ def test_an_argument_is_masked(options, monkeypatch):
         assert "0.125" in text and "q7Zp" not in text
 
 
+def test_labels_stay():
+    assert shown(1, session="sub-01", auth="basic")[1] == "(1, session='sub-01', auth='basic')"
+
+
 def test_the_name_of_a_parameter_counts_and_other_values_stay():
     assert shown("bert-base", "swordfish", config={"lr": 0.1, "token": KEY})[1] == (
         "('bert-base', '***', config={'lr': 0.1, 'token': '***'})"
@@ -73,6 +77,7 @@ def test_an_error_is_masked(text, monkeypatch):
     "text",
     [
         "    login(token=args.token, key=len, password=password)",
+        'get(url + "?token="+os.environ["HF_TOKEN"], "&key="+key)',
         "KeyError: 'encoder.layers.0.weight'",
         "job 01JB8Z3K9XQ7V2M4N6P8R0T2W4 lacks sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b",
         "unknown sort_key='label', pad_token='<pad>'",

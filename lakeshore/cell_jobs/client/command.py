@@ -15,6 +15,7 @@ from IPython.core.error import UsageError
 
 from lakeshore import settings
 from lakeshore.analysis.parsing import WORD
+from lakeshore.base.credentials import masked_text
 from lakeshore.base.short_ids import shorten_ids
 from lakeshore.base.text import nearest, size, some, timestamp
 from lakeshore.cell_jobs.client import background, background_load, collector
@@ -447,6 +448,8 @@ def _error(row: JobRow, stored: Stored, applied: Applied, inputs: Inputs) -> Bas
     for name in dict.fromkeys(collector.named_by(error) + _missed(stored)):
         if name in unsent or name in inputs.left:
             lines.append(f"lakeshore: {collector.not_sent(name, inputs.left)}.")
+    # Jupyter saves the message too, although it shows only these lines.
+    error.args = tuple(masked_text(each) if type(each) is str else each for each in error.args)
     if lines:  # IPython shows these instead of the frames in this process
         vars(error)["_render_traceback_"] = lambda: lines
     return error

@@ -174,6 +174,7 @@ def collect(
     file = shell.compile.cache(code.text, count)
     namespace = shell.user_ns
     table = Table(namespace, shares_files=job_inputs.link.is_local)
+    table.hands_over_keys |= standby.has_own_workers_here(job_inputs.link.plane)
     own = Modules.of(shell, code)
     collector = Collector(shell.user_ns_hidden, table, job_inputs, own.origins)
     lookups = collector.collect(code, options.without, read_settings(shell))

@@ -187,9 +187,9 @@ def digest_of(text: str) -> str:
 def keys_for(table: Table, probes: Mapping[str, Any]) -> dict[str, str | None]:
     """Return the `keys` of `Hidden` for what a job stores, or what a notebook sends to a job beside it."""
     is_in_job = memory.code is not None
-    if not (is_in_job or table.shares_files):
+    if not (is_in_job or table.hands_over_keys):
         return {}
-    if table.shares_files:
+    if table.hands_over_keys:
         keys = search.keys_in(probes) | {
             text for text, each in memory.received.items() if each.label == KEY and text != _marker(each)
         }

@@ -78,6 +78,8 @@ class Table:
         Whether a reducer may add a view to `unshared` instead of copying an array.
     shares_files : bool
         Whether the other process is on this machine, so that a memory map can be sent as a file name.
+    hands_over_keys : bool
+        Whether it can read a private file of this user, so that no credential needs to be stored.
     ordinary : set of type
         The user's classes whose only instance state is the ``__dict__``. They take a faster path.
     slotted : dict
@@ -107,7 +109,7 @@ class Table:
 
     def __init__(self, namespace: dict[str, Any], *, shares_files: bool = True) -> None:
         self.namespace = namespace
-        self.shares_files = shares_files
+        self.shares_files = self.hands_over_keys = shares_files
         self.objects: list[Any] = []
         self.numbers: dict[int, int] = {}
         self.bulks: list[range] = []

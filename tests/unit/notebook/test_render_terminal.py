@@ -107,8 +107,8 @@ def test_a_bomb_costs_little_and_shows_little(bomb: str, monkeypatch: pytest.Mon
     monkeypatch.setattr("lakeshore.notebook.render.terminal._TOKEN", tokenizer)
     terminal = Terminal()
     terminal.feed(bomb)
-    assert 0 < sum(len(call.args[0]) for call in tokenizer.finditer.call_args_list) <= MAX_FEED
     lines = terminal.lines(24)
+    assert 0 < sum(len(call.args[0]) for call in tokenizer.finditer.call_args_list) <= MAX_FEED
     assert len(lines) <= 24
     assert sum(len(line_html(line)) for line in lines) < 30_000
     terminal.feed("\nstill here")

@@ -271,7 +271,7 @@ def plant_markers(owner, worker):
     cfg = {"name": "train", "origin": {"cell": "1", "source": f"%%lakeshore submit\n{mark('source')}"}}
     fn = {"kind": "pickle", "qualname": "train", "parcel": {"environment": {"variables": SECRET}}}
     for id in ("failed", "done"):
-        arguments = wire.pack([]), wire.pack({"note": mark("argument")})
+        arguments = wire.pack([]), wire.pack({"note": [mark("argument"), b"x"], "api_key": SECRET})
         envelope = wire.Envelope(id, fn, *arguments, cfg=cfg, content=(name,)).to_bytes()
         owner.submit("gpu", envelope, id=id, key=mark("key") + id, tags=[mark("tag")])
         claim = {"worker_id": "w", "fence": worker.claim("gpu", "w").fence}
@@ -343,14 +343,14 @@ def test_a_job_is_private_until_its_owner_shares_it(server, owner):
         assert not owner or not markers_read_by(server, tokens[None], content)
 
         queue = SyncQueue("gpu", dispatch=plane)
-        queue.share("failed", "done")
+        queue.share(["failed", "done"])
         shared = markers_read_by(server, tokens["bob"], content)
         assert shared == set(PARTS) - {"named-file", "code", "schedule"} | public
         asked = {"key": "done/model.pt", "operation": "get"}
         path = protocol.PRESIGN.path(ns="default", name="jobs")
         url = server.post(path, json.dumps(asked).encode(), token=tokens["bob"]).reply["url"]
         assert server.http.get(url).status_code == 200
-        queue.unshare("failed", "done")
+        queue.unshare(["failed", "done"])
         assert server.http.get(url).status_code == 403
         assert markers_read_by(server, tokens["bob"], content) == public
 

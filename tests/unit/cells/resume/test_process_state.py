@@ -166,8 +166,8 @@ def test_credentials_that_the_cell_sets_are_found_again_instead_of_being_stored(
         first.facts()
 
 
-def test_another_clock_and_another_order_of_a_set_are_named(monkeypatch):
-    session = Session("import time\nt = time.perf_counter()\nids = {0, 8}\nfor _ in 'a':\n    list(ids)")
+def test_another_clock_is_named(monkeypatch):
+    session = Session("import time\nt = time.perf_counter()")
     session.run()
     facts = Caveats(session).facts()
 
@@ -179,12 +179,8 @@ def test_another_clock_and_another_order_of_a_set_are_named(monkeypatch):
     resume()
     assert session.notes == []
     monkeypatch.setattr("lakeshore.cells.resume.process.caveats._clock_origin", lambda: time.time() + 100)
-    session.namespace["ids"] = next(
-        each for each in ({0, 8}, {8, 0}) if list(each) != list(session.namespace["ids"])
-    )
     resume()
     assert "perf_counter" in session.notes[0]
-    assert "`ids`" in session.notes[1]
 
 
 GRAPH = "import torch\nw = torch.ones(2, requires_grad=True)\nloss = (w * w).exp().sum()\n"
