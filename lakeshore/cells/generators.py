@@ -5,19 +5,23 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+import struct
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from lakeshore.base.integrations import libraries, registry
 from lakeshore.base.integrations.features import Feature
 from lakeshore.base.patching import tolerating
 
-_FIRST_WORD: Final = 0x80000000
-"""The first word of the Mersenne Twister between `random.seed` and the first draw (``init_by_array``)."""
 _WORDS: Final = 624
 _OFFSET: Final = 397
 _TOP_BIT: Final = 0x80000000
+"""Also the first word of the Mersenne Twister between `random.seed` and the first draw."""
 _MASK: Final = 0xFFFFFFFF
+_LANE: Final = 64
+_LANES: Final = struct.Struct(f"<{_WORDS}Q")
+_ONES: Final = ((1 << _LANE * _WORDS) - 1) // ((1 << _LANE) - 1)
+_MASKS: Final = _MASK * _ONES
 _MOST_BLOCKS: Final = 100
 """A seed is found after up to about 30,000 calls of `random.random`."""
 
@@ -145,56 +149,64 @@ def was_just_seeded(name: str, state: Any) -> bool:
     if name != "random":
         return shows_seed(name)
     _, words, _ = state
-    return bool(words[0] == _FIRST_WORD)
+    return bool(words[0] == _TOP_BIT)
 
 
 # Tell from a state of Python's random generator whether it was given a seed. `random.seed` repeats its
 # argument until it fills the state, whereas an unseeded generator is filled with entropy. Both the filling
 # and the later steps can be reversed. The constants are those of ``init_by_array`` and ``genrand_uint32`` in
-# CPython's ``Modules/_randommodule.c``.
+# CPython's ``Modules/_randommodule.c``. Each job of a sweep asks this, so a block is one integer with a lane
+# for each word, and one operation handles all words.
 
 
 @functools.lru_cache(maxsize=1)
 def follows_from_seed(state: tuple[Any, ...]) -> bool:
     """Return whether a result of `random.getstate` comes from a recent seed."""
-    _, (*block, _), _ = state
+    _, (*words, _), _ = state
+    block = _as_block(words)
     for _ in range(_MOST_BLOCKS):
         if _has_repeated_key(block):
             return True
-        if block[0] == _TOP_BIT:  # nothing has been drawn yet
+        if block & _MASK == _TOP_BIT:  # nothing has been drawn yet
             return False
         block = _previous(block)
     return False
 
 
-def _mixed(word: int, factor: int) -> int:
-    return (word ^ word >> 30) * factor & _MASK
+def _as_block(words: Iterable[int]) -> int:
+    return int.from_bytes(_LANES.pack(*words), "little")
+
+
+def _mixed(block: int, factor: int) -> int:
+    return (block ^ block >> 30 & _MASKS) * factor & _MASKS
 
 
 @functools.cache
-def _before_seeding() -> list[int]:
-    block = [19650218]
+def _before_seeding() -> tuple[int, int]:
+    """Return the block that seeding starts from, and the block of the indexes."""
+    words = [19650218]
     for index in range(1, _WORDS):
-        block.append((_mixed(block[-1], 1812433253) + index) & _MASK)
-    return block
+        words.append((_mixed(words[-1], 1812433253) + index) & _MASK)
+    return _as_block(words), _as_block(range(_WORDS))
 
 
-def _has_repeated_key(block: Sequence[int]) -> bool:
+def _has_repeated_key(block: int) -> bool:
     """Undo both passes of the seeding. The first four words come out wrong, which does not matter."""
-    blank = _before_seeding()
-    keyed = [((block[n] + n) & _MASK) ^ _mixed(block[n - 1], 1566083941) for n in range(_WORDS)]
-    key = {(keyed[n] - (blank[n] ^ _mixed(keyed[n - 1], 1664525))) & _MASK for n in range(_WORDS)}
-    return len(key) < _WORDS // 2
+    blank, indexes = _before_seeding()
+    keyed = (block + indexes) & _MASKS ^ _mixed(block << _LANE, 1566083941)
+    key = (keyed + (_ONES << 32) - (blank ^ _mixed(keyed << _LANE, 1664525))) & _MASKS  # no lane borrows
+    return len(set(_LANES.unpack(key.to_bytes(_LANES.size, "little")))) < _WORDS // 2
 
 
-def _previous(block: Sequence[int]) -> list[int]:
-    words = [0] * _WORDS + list(block)
+def _previous(block: int) -> int:
+    def sources(both: int, shift: int) -> int:
+        """Return the top bit of each word, with the other bits of the next word."""
+        twisted = both >> _LANE * (_WORDS + shift) ^ both >> _LANE * (_OFFSET + shift)
+        is_odd = twisted >> 31 & _ONES
+        return (twisted ^ is_odd * 0x9908B0DF) << 1 | is_odd
 
-    def source_of(index: int) -> int:
-        """Return the top bit of a word, with the other bits of the next word."""
-        twisted = words[index + _WORDS] ^ words[index + _OFFSET]
-        return (twisted ^ 0x9908B0DF) << 1 | 1 if twisted & _TOP_BIT else twisted << 1
-
-    for index in reversed(range(_WORDS)):
-        words[index] = source_of(index) & _TOP_BIT | source_of(index - 1) & ~_TOP_BIT
-    return words[:_WORDS]
+    previous, tops = 0, _ONES << 31
+    for _ in range(2):  # the first words follow from the last ones, which the first pass finds
+        both = block << _LANE * _WORDS | previous
+        previous = sources(both, 0) & tops | sources(both, -1) & (_MASKS ^ tops)
+    return previous
