@@ -139,9 +139,10 @@ def test_no_jobs_overlap_and_all_finish_although_workers_are_killed(lab, jobs, s
     ]
     queues = [lab.queue("a"), lab.queue("b"), lab.queue("b", "big")]
     sizes = [None, None, 2, 4 if gpus == "all" else None]
+    chosen = chance.choices(queues, k=n_jobs)
     submitted = [
-        jobs.submit(f"job{n}", q=chance.choice(queues), ranks=chance.choice(sizes), seconds=chance.random())
-        for n in range(n_jobs)
+        jobs.submit(f"job{n}", q=q, ranks=chance.choice(sizes), seconds=chance.random())
+        for n, q in enumerate(chosen)
     ]
     for n in sorted(chance.sample(range(1, n_jobs), 2)):  # a job that loses three workers is not retried
         for n_started in range(1, n + 1):  # the patience is for one job
@@ -152,7 +153,7 @@ def test_no_jobs_overlap_and_all_finish_although_workers_are_killed(lab, jobs, s
                 if worker.pid in busy:
                     with contextlib.suppress(psutil.NoSuchProcess):
                         worker.kill()
-    assert all(map(jobs.gpus_of, submitted))
+    assert all(map(jobs.gpus_of, submitted, chosen))
 
 
 @pytest.mark.long

@@ -128,6 +128,7 @@ job = train()"""
     assert f"{project} {reason}" in log.stdout + log.stderr
     kernel.ok("%lakeshore fetch job")
     assert (project / "checkpoint.pt").read_text() == f"{name}edited"
+    kernel.ok(f"%lakeshore share {first}")
     assert shared.queue("c").fetch(first, "checkpoint.pt").read_text() == name
 
 
@@ -143,7 +144,7 @@ job = write(sizes)"""
     expected = {str(n): bytes([n]) * size for n, size in enumerate(sizes)}
     kernel.ok(f"sizes = {sizes}")
     job, _ = submit(shared, "a", kernel, code)
-    kernel.ok("%lakeshore fetch job")
+    kernel.ok("%lakeshore fetch job", "%lakeshore share job")
     queue = shared.queue("c")
     for folder in (project / "out", queue.fetch(job, "out")):
         assert {path.name: path.read_bytes() for path in folder.iterdir()} == expected
@@ -176,6 +177,7 @@ jobs = [write("a"), write("b")]"""
     for job, text in (second, "b\n"), (first, "a\n"):
         kernel.ok(f"%lakeshore fetch {job} --force")
         assert [path.read_text() for path in shared.home("admin").glob("[0-9]*.out")] == [text] * 12
+        kernel.ok(f"%lakeshore share {job}")
         assert Path(shared.shell("c", "fetch", job).stdout.strip(), "9.out").read_text() == text
 
 
@@ -333,7 +335,8 @@ def test_the_upload_of_a_repository_omits_excluded_files_and_credentials(shared,
     monkeypatch.chdir(tmp_path)
     with pytest.warns(UserWarning, match="credentials.json"):
         stamp = shared.plane("c").push_code()
-    archive = get(shared.plane("d"), stamp["storageName"], stamp["archiveKey"])
+    archive, of_other = (get(shared.plane(name), stamp["storageName"], stamp["archiveKey"]) for name in "cd")
+    assert of_other is None
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         assert files.getnames() == ["train.py"]
 
@@ -363,7 +366,7 @@ def test_fetching_another_owners_job_keeps_the_own_file(shared, member):
         kernel, project = member(name)
         code = f"def f():\n    Path('model.pt').write_text({name!r})\njob = f()"
         jobs[name], _ = submit(shared, name, kernel, code)
-        kernel.ok("%lakeshore fetch job")
+        kernel.ok("%lakeshore fetch job", "%lakeshore share job")
     assert "kept your version of model.pt" in kernel.run(f"%lakeshore fetch {jobs['a']}").text
     assert (project / "model.pt").read_text() == "b"
     kernel.ok(f"%lakeshore fetch {jobs['a']} --force")
@@ -501,12 +504,13 @@ def test_a_member_cannot_replace_the_files_or_the_code_of_others(shared):
     put(shared.plane("c"), "code", archive, b"c")
     put(worker, "files", "model", b"c", claim=claim)
     put(worker, "jobs", files.job_key(job, "model"), b"c", claim=claim)
+    put(shared.plane("d"), "code", archive, b"d")  # each owner has their own archives
+    assert get(worker._reading_for(job), "code", archive) == b"c"
     for storage, key, options in [
-        ("code", archive, {}),
         ("files", "model", {"claim": claim}),
         ("jobs", files.job_key(job, "model"), {}),
     ]:
-        with pytest.raises(DispatchError, match="cannot upload"):
+        with pytest.raises(DispatchError, match=r"cannot upload|is private"):
             put(shared.plane("d"), storage, key, b"d", **options)
         assert get(worker._reading_for(job), storage, key) == b"c"
     shared.plane("c").cancel(job)

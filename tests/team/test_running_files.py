@@ -155,6 +155,7 @@ def test_what_cannot_be_fetched_is_explained(lab, kernel, project):
         assert told.error == "KeyNotFound" and reason in str(told)
     kernel.ok("%lakeshore fetch job")
     assert sorted(path.name for path in project.iterdir()) == ["input.txt", "model.pt"]
+    kernel.ok("%lakeshore share job")
     with pytest.raises(KeyNotFound, match="belongs to a"):
         lab.queue("b").fetch(job, "model.pt")
     kernel.ok("%%lakeshore submit gpu -q\ndef second():\n    pass\nqueued = second()")
