@@ -3,7 +3,7 @@
 from pathlib import Path
 
 PACKAGE = Path(__file__).parents[2] / "lakeshore"
-MOST_LINES = 223_720
+MOST_LINES = 223_718
 """A change that removes lines lowers this cap to its result. Raising it needs the maintainers' agreement."""
 
 
