@@ -41,6 +41,7 @@ queues = {{name: SyncQueue("gpu", dispatch=plane) for name, plane in planes.item
 jobs = {{name: queue.submit(thunk(shows_script, name)) for name, queue in queues.items()}}
 for name, job in jobs.items():
     queues[name].result(job)
+    queues[name].share(job)
 """
 
 

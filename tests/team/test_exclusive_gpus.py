@@ -195,7 +195,8 @@ def test_a_sweep_does_not_starve_the_larger_worker_of_another_queue(lab, jobs):
     for n in range(200):
         jobs.submit(f"small{n}", seconds=1)
     wait_until(lambda: len(jobs.started()) >= 2, PATIENCE)
-    assert jobs.gpus_of(jobs.submit("large", q=lab.queue("b", "big"))) == "01"
+    big = lab.queue("b", "big")
+    assert jobs.gpus_of(jobs.submit("large", q=big), big) == "01"
     assert jobs.started().index("large") < 100
 
 

@@ -39,7 +39,7 @@ _LOST_CONNECTION: Final = re.compile(
     r"|(?i:connection (was )?(closed|reset)|broken pipe|remote process exit|ncclRemoteError)"
 )
 _OF_ALL_RANKS: Final = frozenset(
-    ("content", "resume", "remembered", "result_of", "printed", "done", "failed", "stopped")
+    ("content", "resume", "remembered", "result_of", "failed_like", "printed", "done", "failed", "stopped")
 )
 """The kinds of message that store nothing. The others count only if they are from rank 0."""
 _HOLD_SECONDS: Final = 0.5
