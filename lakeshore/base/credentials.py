@@ -154,7 +154,7 @@ def _without_credential(found: re.Match[str]) -> str:
     if re.match(r"\+[\w.]+($|[\[(+])", found["value"]) and found["sign"].endswith(("'", '"')):  # "?key="+key
         return found[0]
     is_literal = found["sign"].endswith(("'", '"')) or found.string.endswith(("?", "&"), 0, found.start())
-    is_data = is_literal or _GENERATED.fullmatch(found["value"])
+    is_data = (is_literal or _GENERATED.fullmatch(found["value"])) and found["value"].lower() not in SCHEMES
     return f"{found['start']}***" if is_data and any(map(_is_possible, _assigned_in(found[0]))) else found[0]
 
 
